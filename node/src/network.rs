@@ -5,6 +5,7 @@
 //! together with the namespaces.
 
 mod addresses;
+mod aliases;
 mod api_service;
 mod conntrack;
 pub mod directory;

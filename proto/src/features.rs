@@ -120,6 +120,8 @@ words! {
         Egress = "network.egress",
         /// Egress deny lists.
         EgressDeny = "network.deny",
+        /// Network groups and their DNS aliases.
+        NetworkGroups = "network.groups",
         /// Changing the network rules of a bound pod, and reading its egress log.
         NetworkUpdate = "network.update",
         /// Credentials that the node adds to requests.
@@ -342,6 +344,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         exec_env: _,
     } = spec;
     let limits_egress = network.as_ref().is_some_and(|network| !network.egress.is_empty());
+    let has_groups = network.as_ref().is_some_and(|network| !network.groups.is_empty());
     let denies_egress = network.as_ref().is_some_and(|network| !network.deny.is_empty());
     let has_toleration_seconds =
         tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some());
@@ -359,6 +362,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
     for (is_used, feature, field) in [
         (limits_egress, Feature::Egress, "spec.network.egress"),
         (denies_egress, Feature::EgressDeny, "spec.network.deny"),
+        (has_groups, Feature::NetworkGroups, "spec.network.groups"),
         (
             !crate::credentials::of(spec).is_empty(),
             Feature::Credentials,

@@ -22,6 +22,7 @@ pub mod life;
 pub mod lifetime;
 pub mod limits;
 pub mod manifest;
+pub mod network_groups;
 pub mod percent;
 pub mod pod_restart;
 pub mod pools;

@@ -123,6 +123,7 @@ pub(crate) fn clear_stale_legacy_fields(before: &PodSpec, spec: &mut PodSpec, ex
         let is_default = |network: &mut Network| {
             Some(&*network) == before.network.as_ref()
                 && network.deny.is_empty()
+                && network.groups.is_empty()
                 && network.credentials.is_empty()
                 && network.proxy.is_none()
                 && (network.egress.is_empty() || *network == kubernetes::open_network())

@@ -14,7 +14,7 @@ use boss_proto::{
     prefix::SERVICES,
     v1::{Endpoint, Service},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE,
     rdata::{A, OPT, RData, SOA, SRV},
@@ -141,11 +141,7 @@ impl Directory {
         if reply.answers.is_empty() {
             reply.name_servers.push(record(zone, soa_record()));
         }
-        let size_max = match (is_tcp, query.opt()) {
-            (true, _) => usize::from(u16::MAX),
-            (false, Some(opt)) => usize::from(opt.udp_packet_size).max(ANSWER_BYTES_MIN),
-            (false, None) => ANSWER_BYTES_MIN,
-        };
+        let size_max = response_bytes_max(&query, is_tcp);
         encode_truncated(reply, size_max).map_or(Resolution::Forward, Resolution::Response)
     }
 
@@ -305,6 +301,31 @@ pub(super) fn alias_response(question: &[u8], alias: &str, response: &[u8]) -> O
     reply.build_bytes_vec_compressed().ok()
 }
 
+/// Builds the response for a name that has these addresses and no other records.
+pub(super) fn address_response(
+    query: &Packet<'_>,
+    addresses: &[Ipv4Addr],
+    is_tcp: bool,
+) -> Option<Vec<u8>> {
+    let question = query.questions.first()?;
+    let mut reply = reply_to(query);
+    reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
+    add_answers(&mut reply, question.qtype, ZONE, addresses, &[]);
+    // The name is copied, because it need not be a valid host name.
+    for answer in &mut reply.answers {
+        answer.name = question.qname.clone().into_owned();
+    }
+    encode_truncated(reply, response_bytes_max(query, is_tcp))
+}
+
+fn response_bytes_max(query: &Packet<'_>, is_tcp: bool) -> usize {
+    match (is_tcp, query.opt()) {
+        (true, _) => usize::from(u16::MAX),
+        (false, Some(opt)) => usize::from(opt.udp_packet_size).max(ANSWER_BYTES_MIN),
+        (false, None) => ANSWER_BYTES_MIN,
+    }
+}
+
 /// Builds a response with only this error code; `None` if the message is not a query.
 pub(super) fn error_response(query: &[u8], code: RCODE) -> Option<Vec<u8>> {
     let parsed =
@@ -399,23 +420,28 @@ fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     if prefix.is_empty() { Some(prefix) } else { prefix.strip_suffix('.') }
 }
 
-/// Reads the directory from its file, and caches it until the file changes.
+/// Reads records from a file, and caches them until the file changes.
 #[derive(Default)]
-pub(super) struct Reader(Mutex<(Option<Version>, Arc<Directory>)>);
+pub(super) struct Reader<T = Directory>(Mutex<(Option<Version>, Arc<T>)>);
 
 /// The file's inode and modification time.
 type Version = (u64, i64, i64);
 
 impl Reader {
     pub(super) fn current(&self, dir: &Path) -> Arc<Directory> {
+        self.read(&dir.join(FILE))
+    }
+}
+
+impl<T: DeserializeOwned> Reader<T> {
+    pub(super) fn read(&self, path: &Path) -> Arc<T> {
         let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let path = dir.join(FILE);
-        let Ok(metadata) = fs::metadata(&path) else { return Arc::clone(&cached.1) };
+        let Ok(metadata) = fs::metadata(path) else { return Arc::clone(&cached.1) };
         // Each version is a new file, since it is replaced atomically.
         let version = Some((metadata.ino(), metadata.mtime(), metadata.mtime_nsec()));
         if cached.0 != version
             && let Some(directory) =
-                fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
+                fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
         {
             *cached = (version, Arc::new(directory));
         }

@@ -26,6 +26,7 @@ use simple_dns::RCODE;
 use tokio::{net, sync::Semaphore};
 
 use super::{
+    aliases::{self, Aliases},
     directory::{self, Reader, Resolution},
     dns_answers::{self, DnsAnswers},
     hosts::{Hosts, Lookup},
@@ -38,7 +39,7 @@ use super::{
 pub const COMMAND: &str = "network";
 /// Incremented whenever this process gains a capability. The next agent then starts a new process
 /// beside the old one, and points pods to it.
-pub(super) const VERSION: u32 = 4;
+pub(super) const VERSION: u32 = 5;
 /// The timeout for the next query on a TCP connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks of the state directory.
@@ -147,8 +148,13 @@ async fn serve(dir: &Path, table: &str) -> io::Result<()> {
     let mut forwards = Forwards::default();
     let dir = dir.to_owned();
     let table = table.to_owned();
-    let shared_resolver =
-        Arc::new(Resolver { dir, table, services: Reader::default(), pods: Mutex::default() });
+    let shared_resolver = Arc::new(Resolver {
+        dir,
+        table,
+        services: Reader::default(),
+        aliases: Reader::default(),
+        pods: Mutex::default(),
+    });
     loop {
         tokio::select! {
             _ = poll.tick() => {
@@ -231,6 +237,7 @@ struct Resolver {
     dir: PathBuf,
     table: String,
     services: Reader,
+    aliases: Reader<Aliases>,
     pods: Mutex<HashMap<IpAddr, Arc<Pod>>>,
 }
 
@@ -244,6 +251,10 @@ impl Resolver {
     async fn resolve(&self, query: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
         let services = self.services.current(&self.dir);
         let is_tcp = transport == Transport::Tcp;
+        let aliases = self.aliases.read(&self.dir.join(aliases::FILE));
+        if let Some(response) = aliases.resolve(query, client, is_tcp) {
+            return Some(response);
+        }
         match services.resolve(query, is_tcp) {
             Resolution::Response(response) => Some(self.allow_service(response, client).await),
             Resolution::Forward => self.forward(query, client, transport).await,

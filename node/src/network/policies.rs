@@ -1,6 +1,7 @@
 //! Network policies on this node: receives the rules from a server, stores them for the next agent,
 //! and enforces them before a pod gets its network.
 
+mod groups;
 mod state;
 mod table;
 
@@ -12,6 +13,7 @@ pub(super) use self::state::PolicyState;
 use self::table::{Pod, Rules};
 use super::{
     Networks,
+    aliases::{self, Aliases},
     manager::{Assignment, NetworkManager},
     nftables::Table,
 };
@@ -42,11 +44,13 @@ pub(super) struct Enforced {
     /// Pods whose DNS queries are not forwarded.
     without_dns: BTreeSet<Uid>,
     file: Vec<u8>,
+    aliases: Option<Aliases>,
 }
 
 /// The policy state to write.
 struct DesiredPolicies {
     rules: Rules,
+    aliases: Aliases,
     without_dns: BTreeSet<Uid>,
     /// The contents of the state file; empty if there should be none.
     file: Vec<u8>,
@@ -169,7 +173,8 @@ impl NetworkManager {
     pub(super) fn enforce_policies(&self) -> io::Result<()> {
         let mut applied = self.lock_applied();
         let enforced = &mut applied.policies;
-        let Some(DesiredPolicies { rules, file, without_dns }) = self.policy_rules()? else {
+        let Some(DesiredPolicies { rules, file, without_dns, aliases }) = self.policy_rules()?
+        else {
             return Ok(());
         };
         let path = self.dir.join(FILE);
@@ -183,6 +188,10 @@ impl NetworkManager {
             save(&path, &file)?;
         }
         enforced.table.ensure(&table_name(&self.name()), rules.text(), String::new)?;
+        if enforced.aliases.as_ref() != Some(&aliases) {
+            save(&self.dir.join(aliases::FILE), &serde_json::to_vec(&aliases)?)?;
+            enforced.aliases = Some(aliases);
+        }
         for uid in without_dns.symmetric_difference(&enforced.without_dns) {
             let assignment = self.lock().assignments.get(uid).cloned();
             assignment
@@ -203,14 +212,26 @@ impl NetworkManager {
         let policies = &state.network_policies;
         let pods =
             state.assignments.iter().filter(|(_, assignment)| !assignment.request.only_for_dns);
+        let local_pods = pods.clone().filter_map(|(uid, assignment)| {
+            Some(groups::LocalPod {
+                namespace: &assignment.request.policy.namespace,
+                address: setup.range.pod(assignment.number).v4,
+                rules: policies.rules_of(uid.as_str())?,
+            })
+        });
+        let (address_groups, aliases) =
+            groups::with_local_members(policies.groups(), &Vec::from_iter(local_pods));
         let pods = pods.filter_map(|(uid, assignment)| {
             let (ingress, egress) = policies.allow_lists(uid.as_str(), assignment.is_isolated);
             let blocked = policies.blocked_stale_nodes(uid.as_str(), assignment.number);
-            let has_rules = ingress.is_some() || egress.is_some() || !blocked.is_empty();
+            let members = policies.rules_of(uid.as_str()).and_then(groups::allow_list);
+            let has_rules =
+                ingress.is_some() || egress.is_some() || members.is_some() || !blocked.is_empty();
             has_rules.then(|| Pod {
                 addresses: setup.range.pod(assignment.number),
                 ingress,
                 egress,
+                members,
                 blocked,
             })
         });
@@ -218,7 +239,7 @@ impl NetworkManager {
             name: self.name(),
             dns: (setup.range.gateway().v4, setup.dns_port),
             pods: pods.collect(),
-            groups: policies.groups(),
+            groups: address_groups,
             stale: policies.stale_addresses(),
         };
         // Without the file, the next agent would allow nothing to a pod that was isolated at its start.
@@ -227,7 +248,12 @@ impl NetworkManager {
         let file = if is_needed { serde_json::to_vec(policies)? } else { Vec::new() };
         let without_dns =
             state.assignments.keys().filter(|uid| !policies.forwards_dns(uid.as_str()));
-        Ok(Some(DesiredPolicies { rules, file, without_dns: without_dns.cloned().collect() }))
+        Ok(Some(DesiredPolicies {
+            rules,
+            aliases,
+            file,
+            without_dns: without_dns.cloned().collect(),
+        }))
     }
 }
 

@@ -154,6 +154,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     // Can only restrict access.
     ("spec.network.egress", Class::Harmless),
     ("spec.network.deny", Class::Harmless),
+    ("spec.network.groups", Class::Harmless),
     // The egress list and NetworkPolicies also apply to connections through the node's proxy.
     ("spec.network.credentials", Class::Harmless),
     ("spec.network.proxy", Class::Harmless),
@@ -355,7 +356,8 @@ fn check_isolation(restricted: bool, spec: &PodSpec, report: &mut Report<'_>) {
 }
 
 fn check_network(network: Option<&Network>, report: &mut Report<'_>) {
-    let Some(Network { mode, egress: _, deny: _, credentials: _, proxy: _ }) = network else {
+    let Some(Network { mode, egress: _, deny: _, groups: _, credentials: _, proxy: _ }) = network
+    else {
         return;
     };
     if mode.parse() == Ok(NetworkMode::Host) {

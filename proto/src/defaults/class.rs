@@ -108,6 +108,7 @@ fn default_network_mode(class: SandboxClass, spec: &PodSpec) -> NetworkMode {
         SandboxClass::Remote => NetworkMode::None,
         SandboxClass::Container | SandboxClass::Wasm | SandboxClass::Microvm | SandboxClass::Vm => {
             let needs_address = has_egress_rules
+                || spec.network.as_ref().is_some_and(|network| !network.groups.is_empty())
                 || crate::credentials::needs_proxy(spec)
                 || ports.any(|port| port.host_port != 0);
             if needs_address { NetworkMode::Nat } else { NetworkMode::None }

@@ -71,6 +71,8 @@ pub struct PodSummary {
     pub has_host_network: bool,
     /// Whether it needs an address from its node's pod CIDR.
     pub has_own_network: bool,
+    /// Whether it lists network groups.
+    pub has_network_groups: bool,
     /// Whether it has an expiry or a recovery policy.
     pub has_lifetime: bool,
     /// Whether it runs as the service account `default`.
@@ -148,6 +150,7 @@ impl PodSummary {
                 .is_some_and(|network| network.mode == NetworkMode::Host.as_str()),
             has_own_network: network
                 .is_some_and(|network| network.mode == NetworkMode::Nat.as_str()),
+            has_network_groups: network.is_some_and(|network| !network.groups.is_empty()),
             has_lifetime: spec.is_some_and(|spec| spec.expiry.is_some() || spec.recovery.is_some()),
             uses_default_account: spec
                 .is_some_and(|spec| spec.service_account_name == DEFAULT_SERVICE_ACCOUNT),

@@ -23,6 +23,7 @@ pub(super) struct Feed {
     groups: BTreeMap<PeerKey, (u32, Peer)>,
     next_id: u32,
     has_policies: bool,
+    has_had_network_groups: bool,
 }
 
 impl Feed {
@@ -31,7 +32,8 @@ impl Feed {
         let keys = view.pods_on_node(&node).map(|record| record.key.clone()).collect();
         let (pods, groups) = Default::default();
         let has_policies = rules::has_policies(view);
-        let mut feed = Self { node, pods, groups, next_id: 0, has_policies };
+        let mut feed =
+            Self { node, pods, groups, next_id: 0, has_policies, has_had_network_groups: false };
         let update = feed.refresh(view, keys);
         (feed, update)
     }
@@ -69,8 +71,9 @@ impl Feed {
         self.pods.keys().map(|key| &*key.namespace)
     }
 
-    pub(super) fn has_policies(&self) -> bool {
-        self.has_policies
+    /// Whether the rules of other nodes may contain addresses of this one.
+    pub(super) fn has_addresses_in_rules(&self) -> bool {
+        self.has_policies || self.has_had_network_groups
     }
 
     fn refresh(&mut self, view: &View, keys: BTreeSet<Key>) -> NetworkRulesUpdate {
@@ -89,6 +92,7 @@ impl Feed {
             }
             self.pods.extend(current.map(|current| (key, current)));
         }
+        self.has_had_network_groups |= update.pods.iter().any(|pod| !pod.network_groups.is_empty());
         if !self.groups.is_empty() && update != NetworkRulesUpdate::default() {
             update.removed_group_ids = self.remove_unused_groups();
         }
@@ -105,8 +109,12 @@ impl Feed {
 
     fn remove_unused_groups(&mut self) -> Vec<u32> {
         let lists = self.pods.values().flat_map(|pod| pod.ingress.iter().chain(&pod.egress));
-        let used: BTreeSet<&u32> =
-            lists.flat_map(|list| &list.rules).flat_map(|rule| &rule.group_ids).collect();
+        let joined = self.pods.values().flat_map(|pod| pod.network_group_ids.values());
+        let used: BTreeSet<&u32> = lists
+            .flat_map(|list| &list.rules)
+            .flat_map(|rule| &rule.group_ids)
+            .chain(joined)
+            .collect();
         let unused = self.groups.values().map(|(id, _)| *id).filter(|id| !used.contains(id));
         let unused = unused.collect();
         self.groups.retain(|_, (id, _)| used.contains(id));

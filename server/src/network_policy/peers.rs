@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use boss_proto::{
     key::Key,
     kind::Kind,
+    network_groups,
     prefix::Prefix,
     v1::{IpBlock, LabelSelector, NetworkPolicyPeer, Pod},
 };
@@ -26,7 +27,7 @@ pub(super) struct NamedPort {
     pub(super) protocol: String,
 }
 
-/// A set of pods selected by a policy peer.
+/// A set of pods selected by a policy peer, or the members of a network group.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     /// The namespace, or `None` if the namespace selector applies.
@@ -36,13 +37,15 @@ pub(super) struct Peer {
     selectors: NetworkPolicyPeer,
     /// If set, only pods with this port match.
     port: Option<NamedPort>,
+    /// If set, only members of this network group match.
+    network_group: Option<String>,
 }
 
 /// A key that is equal for identically written peers, across all policies.
-pub(super) type PeerKey = (Option<String>, Vec<u8>, Option<NamedPort>);
+pub(super) type PeerKey = (Option<String>, Vec<u8>, Option<NamedPort>, Option<String>);
 
-/// An address, with the number of the named port or 0.
-pub(super) type Member = (u32, u32);
+/// An address, with the number of the named port or 0, and its aliases in the network group.
+pub(super) type Member = (u32, u32, Vec<String>);
 
 impl Peer {
     /// Interprets a peer of a policy in `namespace`. An IP block selects the pods of all namespaces
@@ -53,7 +56,12 @@ impl Peer {
             selectors.namespace_selector = Some(LabelSelector::default());
         }
         let namespace = selectors.namespace_selector.is_none().then(|| namespace.to_owned());
-        Self { namespace, selectors, port }
+        Self { namespace, selectors, port, network_group: None }
+    }
+
+    pub(super) fn network_group(namespace: &str, name: &str) -> Self {
+        let every_pod = Self::new(namespace, &NetworkPolicyPeer::default(), None);
+        Self { network_group: Some(name.to_owned()), ..every_pod }
     }
 
     pub(super) fn selects_namespace(&self, view: &View, name: &str) -> bool {
@@ -71,7 +79,11 @@ impl Peer {
     /// Returns the pod's group entry if the peer selects it. The caller checks the namespace.
     fn member(&self, view: &View, record: &Record) -> Option<Member> {
         // Most pods are ruled out without being decoded.
-        let labels = &record.pod_summary()?.labels;
+        let summary = record.pod_summary()?;
+        if self.network_group.is_some() && !summary.has_network_groups {
+            return None;
+        }
+        let labels = &summary.labels;
         let selector = self.selectors.pod_selector.as_ref();
         if selector.is_some_and(|selector| !labels.includes_all(&selector.match_labels)) {
             return None;
@@ -85,12 +97,18 @@ impl Peer {
         if pod_selector.is_some() && !selects(pod_selector.as_ref(), labels) {
             return None;
         }
+        let aliases = match &self.network_group {
+            Some(name) => {
+                network_groups::of(pod).iter().find(|group| group.name == *name)?.aliases.clone()
+            }
+            None => Vec::new(),
+        };
         let address = address(view, pod)?;
         if ip_block.as_ref().is_some_and(|block| !contains(block, address)) {
             return None;
         }
         let port = self.port.as_ref().map_or(Some(0), |port| port.number_in(pod))?;
-        Some((address.to_bits(), port))
+        Some((address.to_bits(), port, aliases))
     }
 }
 
@@ -99,7 +117,12 @@ impl Query for Peer {
     type Output = Vec<Member>;
 
     fn key(&self) -> PeerKey {
-        (self.namespace.clone(), self.selectors.encode_to_vec(), self.port.clone())
+        (
+            self.namespace.clone(),
+            self.selectors.encode_to_vec(),
+            self.port.clone(),
+            self.network_group.clone(),
+        )
     }
 
     fn watch_filters(&self) -> Vec<WatchFilter> {

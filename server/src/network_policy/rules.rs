@@ -2,10 +2,11 @@
 
 use boss_proto::{
     kind::Kind,
+    network_groups,
     object::Resource,
     v1::{
-        AllowList, AllowRule, LabelSelector, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
-        NetworkPolicySpec, Pod, PodNetworkRules, PortRange,
+        AllowList, AllowRule, LabelSelector, NetworkGroup, NetworkPolicy, NetworkPolicyPeer,
+        NetworkPolicyPort, NetworkPolicySpec, Pod, PodNetworkRules, PortRange,
     },
 };
 use boss_raft::state::{Record, View, feasible::selects};
@@ -45,7 +46,7 @@ pub(super) fn for_pod(
     let unclaimed = is_unclaimed(record);
     let mut rules =
         PodNetworkRules { uid: record.uid().to_string(), unclaimed, ..PodNetworkRules::default() };
-    if !has_policies(view) {
+    if !has_policies(view) && !record.is_pod_matching(|pod| pod.has_network_groups) {
         return rules;
     }
     // Decode a copy, so that pods do not stay decoded in memory when all nodes connect at once.
@@ -53,6 +54,14 @@ pub(super) fn for_pod(
     let record = copy.as_ref().unwrap_or(record);
     let Some(pod) = record.pod().filter(|pod| has_own_network(pod)) else { return rules };
     rules.address = peers::address(view, pod).map_or(0, |address| address.to_bits());
+    rules.network_groups = network_groups::of(pod).to_vec();
+    for NetworkGroup { name, .. } in network_groups::of(pod) {
+        rules.generation = record.metadata().generation;
+        if name != network_groups::DEFAULT {
+            let id = group(Peer::network_group(&record.key.namespace, name));
+            rules.network_group_ids.insert(name.clone(), id);
+        }
+    }
     let mut resolver = Resolver { namespace: &record.key.namespace, pod, group };
     for (_, spec) in policies_selecting(view, record) {
         let isolates =

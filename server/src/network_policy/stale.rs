@@ -4,7 +4,8 @@
 use boss_proto::{
     ids::NodeName,
     kind::Kind,
-    v1::{StaleNode, StaleNodes},
+    network_groups,
+    v1::{Pod, StaleNode, StaleNodes},
 };
 use boss_raft::{
     WatchFilter,
@@ -36,14 +37,18 @@ impl Query for StaleQuery {
         let lost = view.list(Kind::Node, None).filter(|node| is_lost(node));
         let nodes = lost.filter_map(|node| {
             let name = NodeName::new(&*node.key.name);
-            let isolated =
-                view.pods_on_node(&name).filter(|pod| !policies_selecting(view, pod).is_empty());
+            let isolated = view.pods_on_node(&name).filter(|pod| is_isolated(view, pod));
             let addresses = isolated.filter_map(|pod| peers::address(view, pod.pod()?));
             let addresses: Vec<u32> = addresses.map(|address| address.to_bits()).collect();
             (!addresses.is_empty()).then(|| StaleNode { name: name.to_string(), addresses })
         });
         StaleNodes { nodes: nodes.collect() }
     }
+}
+
+fn is_isolated(view: &View, record: &Record) -> bool {
+    let isolates = |pod: &Pod| Some(network_groups::isolate(network_groups::of(pod)));
+    !policies_selecting(view, record).is_empty() || record.inspect_pod(isolates) == Some(true)
 }
 
 fn is_lost(node: &Record) -> bool {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use boss_proto::{
     ids::NodeName,
     kind::Kind,
-    v1::{AddressGroup, NetworkRulesUpdate, StaleNodes},
+    v1::{AddressAlias, AddressGroup, NetworkRulesUpdate, StaleNodes},
 };
 use boss_raft::{WatchError, WatchFilter, state::View};
 use futures_util::{
@@ -33,7 +33,7 @@ pub(super) struct NodeStream {
     first: Option<NetworkRulesUpdate>,
     watchers: Watchers,
     groups: BTreeMap<u32, TrackedQuery<Vec<Member>>>,
-    /// Subscribed while the cluster has any policies.
+    /// Subscribed while other nodes may have rules with the addresses of this one.
     stale: Option<TrackedQuery<StaleNodes>>,
 }
 
@@ -135,7 +135,7 @@ impl NodeStream {
         for (id, tracked) in &mut self.groups {
             update.groups.extend(tracked.take_unsent().await.map(|members| group(*id, &members)));
         }
-        update.stale_nodes = if self.feed.has_policies() {
+        update.stale_nodes = if self.feed.has_addresses_in_rules() {
             let subscribe = || TrackedQuery::new(self.sources.stale.subscribe(&StaleQuery));
             self.stale.get_or_insert_with(subscribe).take_unsent().await.map(Arc::unwrap_or_clone)
         } else {
@@ -150,7 +150,10 @@ impl NodeStream {
 }
 
 pub(super) fn group(id: u32, members: &[Member]) -> AddressGroup {
-    let addresses = members.iter().map(|(address, _)| *address).collect();
-    let ports = members.iter().map(|(_, port)| *port).filter(|port| *port != 0).collect();
-    AddressGroup { id, addresses, ports }
+    let addresses = members.iter().map(|(address, ..)| *address).collect();
+    let ports = members.iter().map(|(_, port, _)| *port).filter(|port| *port != 0).collect();
+    let aliases = members.iter().flat_map(|(address, _, names)| {
+        names.iter().map(|name| AddressAlias { name: name.clone(), address: *address })
+    });
+    AddressGroup { id, addresses, ports, aliases: aliases.collect() }
 }

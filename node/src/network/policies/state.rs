@@ -182,17 +182,18 @@ impl PolicyState {
         self.retired.contains_key(&address.to_bits()) || self.is_assigned(address)
     }
 
-    fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
+    pub(super) fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
         self.pods.get(uid).or_else(|| self.orphans.get(uid))
     }
 }
 
 fn is_isolated(pod: &PodNetworkRules) -> bool {
-    pod.ingress.is_some() || pod.egress.is_some()
+    pod.ingress.is_some() || pod.egress.is_some() || !pod.network_groups.is_empty()
 }
 
 /// Removes a deleted pod's groups, which no server keeps current any more.
 fn without_groups(mut pod: PodNetworkRules) -> PodNetworkRules {
+    pod.network_group_ids.clear();
     for list in pod.ingress.iter_mut().chain(&mut pod.egress) {
         // A rule without any peer would allow all peers.
         list.rules.retain(|rule| rule.group_ids.is_empty() || !rule.ip_blocks.is_empty());

@@ -44,6 +44,8 @@ pub(super) struct Pod {
     pub(super) addresses: Addresses,
     pub(super) ingress: Option<AllowList>,
     pub(super) egress: Option<AllowList>,
+    /// The members of its network groups, if they isolate it.
+    pub(super) members: Option<AllowList>,
     /// The indexes of the stale nodes that the pod is blocked from.
     pub(super) blocked: BTreeSet<usize>,
 }
@@ -70,6 +72,9 @@ const EGRESS: Direction = Direction {
     peer: "reply",
     list: |pod| pod.egress.as_ref(),
 };
+/// Network groups have a base chain of their own, so they cannot allow what a policy denies.
+const MEMBERS: Direction =
+    Direction { name: "members", list: |pod| pod.members.as_ref(), ..INGRESS };
 
 type Family = (&'static str, fn(Addresses) -> IpAddr);
 const FAMILIES: [Family; 2] =
@@ -90,7 +95,7 @@ impl Rules {
         let forged =
             format!("iifname != \"boss*\" iifname != \"lo\" fib saddr oifname \"{name}*\" drop");
         chain(&mut text, "forged", "type filter hook prerouting priority raw", &[forged]);
-        for direction in [INGRESS, EGRESS] {
+        for direction in [INGRESS, EGRESS, MEMBERS] {
             self.render_direction(direction, &mut text);
             let name = direction.name;
             chain(&mut text, &format!("forward_{name}"), FORWARD, &[format!("jump {name}")]);

@@ -6,6 +6,7 @@ mod downward;
 mod ephemeral;
 mod lifecycle;
 mod network;
+mod network_groups;
 pub(super) mod placement;
 pub(super) mod ports;
 mod security;

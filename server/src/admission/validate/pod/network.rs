@@ -46,6 +46,7 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     }
     if let Some(network) = &spec.network {
         check_deny(&network.deny, mode, report);
+        super::network_groups::check(network, report);
     }
     if spec.host_network
         && let Some(mode) = spec.network.as_ref().map(|network| &network.mode)

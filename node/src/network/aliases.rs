@@ -1,0 +1,57 @@
+//! The DNS aliases of network groups, which only the members of a group can resolve. The agent
+//! writes them to a file, which the DNS process reads.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
+
+use boss_proto::v1::AddressGroup;
+use serde::{Deserialize, Serialize};
+use simple_dns::Packet;
+
+use super::directory::{self, DOMAIN};
+
+/// The file with the aliases, in the network state directory.
+pub(super) const FILE: &str = "aliases.json";
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Aliases {
+    /// The namespace and the group ids of each local member.
+    clients: BTreeMap<IpAddr, (String, Vec<u32>)>,
+    /// The addresses of each alias, by group id.
+    groups: BTreeMap<u32, BTreeMap<String, Vec<Ipv4Addr>>>,
+}
+
+impl Aliases {
+    pub(super) fn new(
+        clients: BTreeMap<IpAddr, (String, Vec<u32>)>,
+        address_groups: &[AddressGroup],
+    ) -> Self {
+        let mut aliases = Self { clients, groups: BTreeMap::new() };
+        for group in address_groups {
+            for alias in &group.aliases {
+                let names = aliases.groups.entry(group.id).or_default();
+                let addresses = names.entry(alias.name.to_ascii_lowercase()).or_default();
+                addresses.push(Ipv4Addr::from_bits(alias.address));
+            }
+        }
+        aliases
+    }
+
+    /// Responds to a query for an alias in one of the client's groups.
+    pub(super) fn resolve(&self, query: &[u8], client: IpAddr, is_tcp: bool) -> Option<Vec<u8>> {
+        let (namespace, group_ids) = self.clients.get(&client)?;
+        let query = Packet::parse(query).ok()?;
+        let name = query.questions.first()?.qname.to_string().to_ascii_lowercase();
+        let name = name.trim_end_matches('.');
+        // Resolvers try this search domain first. The later ones would send the name upstream.
+        let name = name.strip_suffix(&format!(".{namespace}.{DOMAIN}")).unwrap_or(name);
+        let found = group_ids.iter().filter_map(|id| self.groups.get(id)?.get(name));
+        let addresses: BTreeSet<Ipv4Addr> = found.flatten().copied().collect();
+        if addresses.is_empty() {
+            return None;
+        }
+        directory::address_response(&query, &Vec::from_iter(addresses), is_tcp)
+    }
+}

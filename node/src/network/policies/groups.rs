@@ -1,0 +1,85 @@
+//! Network groups on this node: their members, and the rules that isolate them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use boss_proto::{
+    network_groups,
+    v1::{AddressAlias, AddressGroup, AllowList, AllowRule, Pod, PodNetworkRules},
+};
+
+use super::{RULES_TIMEOUT, Source};
+use crate::network::{Networks, aliases::Aliases, manager::NetworkManager};
+
+/// A pod that has a network on this node.
+pub(super) struct LocalPod<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) address: Ipv4Addr,
+    pub(super) rules: &'a PodNetworkRules,
+}
+
+impl Networks {
+    /// Resolves when the network groups of this or a later generation of the pod are in force.
+    pub async fn enforce_groups(&self, pod: &Pod) -> io::Result<()> {
+        let Some(metadata) = &pod.metadata else { return Ok(()) };
+        let is_current = |rules: &PodNetworkRules| {
+            rules.network_groups == network_groups::of(pod)
+                || rules.generation >= metadata.generation
+        };
+        let mut source = self.0.policy_source.subscribe();
+        let received = source.wait_for(|source| {
+            *source == Source::Absent
+                || self.0.lock().network_policies.rules_of(&metadata.uid).is_some_and(is_current)
+        });
+        if tokio::time::timeout(RULES_TIMEOUT, received).await.is_err() {
+            return Err(io::Error::other(
+                "the network groups have not been received from a server yet",
+            ));
+        }
+        self.run_blocking(NetworkManager::enforce_policies).await
+    }
+}
+
+/// Returns the sources that a pod's groups allow; `None` if they do not isolate it.
+pub(super) fn allow_list(pod: &PodNetworkRules) -> Option<AllowList> {
+    let rule = |id: &u32| AllowRule { group_ids: vec![*id], ..AllowRule::default() };
+    network_groups::isolate(&pod.network_groups)
+        .then(|| AllowList { rules: pod.network_group_ids.values().map(rule).collect() })
+}
+
+/// Replaces the local members of network groups with the node's own, newer view. The servers list a
+/// pod only after it has started, so its first packets would be dropped.
+pub(super) fn with_local_members(
+    groups: Vec<AddressGroup>,
+    pods: &[LocalPod<'_>],
+) -> (Vec<AddressGroup>, Aliases) {
+    let local: BTreeSet<u32> = pods.iter().map(|pod| pod.address.to_bits()).collect();
+    let ids: BTreeSet<&u32> =
+        pods.iter().flat_map(|pod| pod.rules.network_group_ids.values()).collect();
+    let mut groups: BTreeMap<u32, AddressGroup> =
+        groups.into_iter().map(|group| (group.id, group)).collect();
+    for group in groups.values_mut().filter(|group| ids.contains(&group.id)) {
+        group.addresses.retain(|address| !local.contains(address));
+        group.aliases.retain(|alias| !local.contains(&alias.address));
+    }
+    let mut clients = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| !pod.rules.network_group_ids.is_empty()) {
+        let joined = &pod.rules.network_group_ids;
+        let client = (pod.namespace.to_owned(), joined.values().copied().collect());
+        clients.insert(IpAddr::V4(pod.address), client);
+        let address = pod.address.to_bits();
+        for membership in &pod.rules.network_groups {
+            let Some(id) = joined.get(&membership.name) else { continue };
+            let Some(group) = groups.get_mut(id) else { continue };
+            let alias = |name: &String| AddressAlias { name: name.clone(), address };
+            group.addresses.push(address);
+            group.aliases.extend(membership.aliases.iter().map(alias));
+        }
+    }
+    let groups = Vec::from_iter(groups.into_values());
+    let aliases = Aliases::new(clients, &groups);
+    (groups, aliases)
+}
