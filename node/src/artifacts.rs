@@ -23,6 +23,7 @@ mod push;
 mod registries;
 mod registry;
 mod removal;
+mod signatures;
 mod snapshots;
 mod transfer;
 mod unpack;

@@ -19,6 +19,7 @@ mod exec_user;
 mod fast_sandbox;
 mod handlers;
 mod ignored;
+pub(crate) mod image_keys;
 mod ingresses;
 mod kubernetes;
 mod leases;

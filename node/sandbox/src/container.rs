@@ -77,6 +77,9 @@ pub struct Container {
     pub wasm: Wasm,
     /// The image pull policy: `Always`, `IfNotPresent` or `Never`.
     pub image_pull_policy: String,
+    /// If not empty, the image needs a signature by one of these keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub image_keys: Vec<String>,
     /// Registry credentials, in the order to try them. They are never written to disk.
     #[serde(skip)]
     pub pull_credentials: Vec<Credentials>,

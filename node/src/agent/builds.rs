@@ -131,6 +131,7 @@ impl Builds {
             }
             Some(Body::Inspect(call)) => {
                 response.content = Some(Box::pin(self.inspect(namespace, &call)).await?);
+                response.verified = !call.image_keys.is_empty();
             }
             Some(Body::Step(call)) => {
                 response.content =

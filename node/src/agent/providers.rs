@@ -256,6 +256,8 @@ impl Providers {
         if report.features.iter().any(|feature| feature == Feature::Stop.as_str()) {
             report.features.push(Feature::Restart.to_string());
         }
+        // The engine pulls the images of every provider. Admission refuses classes without images.
+        report.features.push(Feature::ImageSignatures.to_string());
         // The pod network enforces policies for every provider that uses it.
         if report.network_modes.iter().any(|mode| mode == NetworkMode::Nat.as_str()) {
             report.features.push(Feature::NetworkPolicy.to_string());

@@ -201,6 +201,18 @@ pub(super) struct RemoteImage {
 }
 
 impl RemoteImage {
+    /// If keys are required, checks that the snapshot's source was verified with those only.
+    pub(super) fn check_keys(&self, required: &[String]) -> Result<(), Error> {
+        let keys = &self.resolved.image_keys;
+        if required.is_empty()
+            || (!keys.is_empty() && keys.iter().all(|key| required.contains(key)))
+        {
+            return Ok(());
+        }
+        let image = self.request.image.clone();
+        Err(Error::Unsigned { image, problem: "is not of a pod that was verified with its keys" })
+    }
+
     /// Whether this is the same image as the local `image`.
     pub(super) fn is_same_as(&self, image: &ImageGuard) -> bool {
         self.resolved

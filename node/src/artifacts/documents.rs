@@ -36,7 +36,7 @@ const ATTACHMENT_ANNOTATIONS: [&str; 2] =
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Descriptor {
     #[serde(default, rename = "mediaType")]
-    media_type: Option<String>,
+    pub(super) media_type: Option<String>,
     pub(super) digest: Digest,
     pub(super) size: u64,
     #[serde(default)]

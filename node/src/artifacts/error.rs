@@ -42,6 +42,16 @@ pub enum Error {
         /// The registry's reason, and what to do.
         problem: String,
     },
+    /// The namespace requires a signature that the image lacks.
+    #[error(
+        "the namespace requires signed images, and {image} {problem}: sign it in its registry with `cosign sign --key`"
+    )]
+    Unsigned {
+        /// The requested image.
+        image: String,
+        /// What is wrong with its signatures.
+        problem: &'static str,
+    },
     /// The image is built for other platforms.
     #[error(
         "the image has no variant for {requested}, only for {available}: choose another image or node"
@@ -151,6 +161,7 @@ impl Error {
             Self::BadCredentials(_)
             | Self::NoSuchImage { .. }
             | Self::Denied { .. }
+            | Self::Unsigned { .. }
             | Self::NoSuchPlatform { .. }
             | Self::NotAnImage(_)
             | Self::DigestMismatch { .. }

@@ -38,6 +38,9 @@ pub(super) struct Record {
     pub(super) access: Access,
     #[serde(default)]
     pub(super) source: Source,
+    /// Each name under which a signature was verified, with the key that made it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) verified: BTreeSet<(String, String)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) snapshot: Option<Snapshot>,
 }
@@ -226,6 +229,9 @@ impl Index {
             record.names.append(&mut old.names);
             record.access.merge(&old.access);
             record.source = record.source.max(old.source);
+            if record.layers == old.layers && record.config == old.config {
+                record.verified.append(&mut old.verified);
+            }
         }
         self.images.insert(record.digest.clone(), record);
     }

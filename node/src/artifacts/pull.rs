@@ -16,7 +16,7 @@ use super::{
     platform::Platform,
     progress::Layer,
     registry::{CHUNKS_MAX, ChunkReader, Repository},
-    resolved_names,
+    resolved_names, signatures,
 };
 
 /// The maximum nesting depth of indexes.
@@ -66,18 +66,37 @@ impl Images {
         credentials: &[Credentials],
         progress: &Progress,
     ) -> Result<ImageGuard, Error> {
+        self.ensure_signed(name, policy, credentials, &[], progress).await
+    }
+
+    /// Like [`Self::ensure`]. Unless `keys` is empty, one of them must have signed the image, and an
+    /// image on the node counts as present only if that was verified when it was pulled.
+    pub async fn ensure_signed(
+        &self,
+        name: &Reference,
+        policy: PullPolicy,
+        credentials: &[Credentials],
+        keys: &[String],
+        progress: &Progress,
+    ) -> Result<ImageGuard, Error> {
         let node_credentials = self.options().registries.read_credentials()?;
         let credentials = [credentials, &[node_credentials]].concat();
         let present = self.find_authorized(name, &credentials);
+        let present =
+            present.filter(|image| keys.is_empty() || self.is_verified(&image.digest, name, keys));
         match (policy, present) {
             (PullPolicy::IfNotPresent | PullPolicy::Never, Some(guard)) => Ok(guard),
             // The image of a digest never changes.
             (PullPolicy::Always, Some(guard)) if name.digest().is_some() => Ok(guard),
+            (PullPolicy::Never, None) if !keys.is_empty() => Err(Error::Unsigned {
+                image: name.to_string(),
+                problem: "cannot be verified with the pull policy Never",
+            }),
             (PullPolicy::Never, None) => Err(Error::NeverPulled(name.clone())),
             (PullPolicy::Always | PullPolicy::IfNotPresent, _) => {
                 let started_at = self.settings().clock.monotonic();
                 // Boxed, so that callers whose image is present carry no large future.
-                let pulled = Box::pin(self.pull(name, &credentials, progress)).await;
+                let pulled = Box::pin(self.pull(name, &credentials, keys, progress)).await;
                 if matches!(pulled, Err(Error::DiskFull(_))) {
                     self.remove_unused_layers().await;
                 }
@@ -88,11 +107,19 @@ impl Images {
         }
     }
 
+    fn is_verified(&self, image: &Digest, name: &Reference, keys: &[String]) -> bool {
+        let name = name.to_string();
+        self.index().get(image).is_some_and(|record| {
+            record.verified.iter().any(|(verified, key)| *verified == name && keys.contains(key))
+        })
+    }
+
     /// Tries the mirrors, then the registry itself, whose error is the one returned.
     async fn pull(
         &self,
         name: &Reference,
         credentials: &[Credentials],
+        keys: &[String],
         progress: &Progress,
     ) -> Result<ImageGuard, Error> {
         let registries = &self.options().registries;
@@ -100,7 +127,7 @@ impl Images {
         for registry in registries.candidates(name) {
             for login in logins(name, &registry, credentials) {
                 let repository = self.clients().open(registries, &registry, name, login);
-                match self.pull_from(Arc::new(repository), name, progress).await {
+                match self.pull_from(Arc::new(repository), name, keys, progress).await {
                     Ok(guard) => return Ok(guard),
                     Err(error) => {
                         tracing::debug!(image = %name, registry, %error, "cannot fetch the image from this registry");
@@ -121,10 +148,19 @@ impl Images {
         &self,
         repository: Arc<Repository>,
         name: &Reference,
+        keys: &[String],
         progress: &Progress,
     ) -> Result<ImageGuard, Error> {
         let target = repository.digest().await?;
-        if let Some((record, guard)) = self.find_any(&name.at(target.clone())) {
+        let signer = match keys {
+            [] => None,
+            _ => Some(Box::pin(signatures::verify(&repository, name, &target, keys)).await?),
+        };
+        // An import can give any name to any content, so the first verification reads the manifest.
+        let present = self.find_any(&name.at(target.clone()));
+        let present = present
+            .filter(|(record, _)| keys.is_empty() || self.is_verified(&record.digest, name, keys));
+        if let Some((record, guard)) = present {
             self.update_existing(record, name, &repository, &target).await?;
             return Ok(guard);
         }
@@ -151,6 +187,7 @@ impl Images {
             last_used_s: self.now_s(),
             access,
             source: Source::Registry,
+            verified: signer.into_iter().map(|key| (name.to_string(), key)).collect(),
             snapshot: None,
             digest: resolved.digest.clone(),
         };

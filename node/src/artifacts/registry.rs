@@ -2,6 +2,7 @@
 //! authentication challenges, honors requests to back off, and follows redirects to blob storage
 //! without forwarding credentials.
 
+mod attachments;
 mod cache;
 mod challenge;
 mod download;

@@ -201,6 +201,7 @@ impl Images {
             last_used_s: self.now_s(),
             access: Access::Anybody,
             source: Source::Import,
+            verified: Default::default(),
             snapshot: None,
         })
     }

@@ -46,6 +46,10 @@ impl AdmissionContext<'_> {
             return;
         }
         let Some(first) = containers(spec).find_map(resolve) else { return };
+        if !super::image_keys::required(self.view, &metadata.namespace).is_empty() {
+            let message = "the namespace requires signed images, so they come from registries: push the built image, and sign it";
+            return self.warn("built-images", message.to_owned());
+        }
         if !builds::uses_tags(spec) {
             let message = format!(
                 "the pod has access to its node, so its images come from registries: to run the built image, name it as {first}"

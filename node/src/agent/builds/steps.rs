@@ -194,6 +194,14 @@ impl Builds {
         let name: Reference = call.image.parse()?;
         let pinned = call.digest.parse().map_or_else(|_| name.clone(), |digest| name.at(digest));
         let policy = if call.always_pull { PullPolicy::Always } else { PullPolicy::IfNotPresent };
+        if !call.image_keys.is_empty() {
+            // Use the name: the signature may be of an index, whose digest the call does not have.
+            let progress = Progress::default();
+            return self
+                .images
+                .ensure_signed(&name, policy, credentials, &call.image_keys, &progress)
+                .await;
+        }
         let pulled = self.images.ensure(&pinned, policy, credentials, &Progress::default()).await;
         if pulled.is_ok() || call.always_pull || self.images.has(&name) {
             return pulled;

@@ -66,6 +66,7 @@ pub(super) fn container(
                 .get(DEFAULT_USER_ANNOTATION)
                 .is_some_and(|value| value == "true"),
         image_pull_policy: container.image_pull_policy.clone(),
+        image_keys: spec.image_keys.clone(),
         // Filled in during preparation, with the environment values.
         pull_credentials: Vec::new(),
         hostname: hostname(metadata, spec),

@@ -15,6 +15,7 @@ impl Handler for v1::Namespace {
 
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         runtime::check_label(request.old(), self, report);
+        request.context.check_image_keys(request.old(), self, report);
     }
 }
 

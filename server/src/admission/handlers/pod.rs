@@ -32,6 +32,7 @@ impl Handler for v1::Pod {
             context.fill_runtime(key, old, self, &mut Report::default());
         }
         context.fill_built_images(old, self, report);
+        context.fill_image_keys(key, old, self, report);
         context.fill_lifetime(old, self, report);
         if let Some(old) = old {
             keep_server_fields(old, self);
@@ -98,6 +99,7 @@ fn keep_server_fields(old: &v1::Pod, pod: &mut v1::Pod) {
 
 impl Handler for v1::PodSnapshot {
     fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        request.context.fill_snapshot_keys(request.key, request.old(), self);
         request.context.bind_snapshot(request.key, request.old(), self, report)
     }
 

@@ -13,7 +13,7 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View};
 
-use crate::admission::webhooks;
+use crate::admission::{image_keys, webhooks};
 
 /// The current version of each input. Empty for a pool without inputs, so that its template hash is
 /// the same as in the previous release.
@@ -27,6 +27,7 @@ pub(super) fn versions(view: &View, pool: &Record) -> Vec<String> {
             None => key.to_string(),
         })
         .collect();
+    versions.extend(image_keys::required(view, &pool.key.namespace));
     // Policies select namespaces by their labels.
     if mutating_policies(view).next().is_some()
         && let Some(namespace) = view.get(&Key::cluster(Kind::Namespace, &*pool.key.namespace))

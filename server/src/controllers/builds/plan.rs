@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use super::{builder::Builder, cache::Snapshot, engine::is_node_ready, failure::Failure, stages};
-use crate::{builds, sessions::builds::choose_node};
+use crate::{admission::image_keys, builds, sessions::builds::choose_node};
 
 /// The node label with the CPU architecture.
 pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
@@ -104,20 +104,29 @@ impl Builder {
             image: image.to_owned(),
             docker_configs: self.docker_configs(),
             always_pull: self.spec.pull,
-            ..Default::default()
+            image_keys: self.image_keys(),
+            digest: String::new(),
         };
         let answer =
             self.engine.call(node, &self.key.namespace, Body::Inspect(call.clone())).await?;
+        if !call.image_keys.is_empty() && !answer.verified {
+            let message = format!("node {node} cannot verify signatures: upgrade its agent");
+            return Err(Failure::new("InvalidBaseImage", message));
+        }
         let content = answer.content.unwrap_or_default();
         let config = parse_config(&content)?;
         let call = v1::BaseImageCall { digest: content.digest, always_pull: false, ..call };
         Ok((BaseImage::OnNode(call), config))
     }
 
+    fn image_keys(&self) -> Vec<String> {
+        image_keys::required(&self.engine.view(), &self.key.namespace)
+    }
+
     fn snapshot_name(&self, image: &str) -> Result<Option<String>, Failure> {
         let view = self.engine.view();
         let tag = builds::find_tag(&view, &self.key.namespace, image);
-        let tagged = tag.and_then(builds::tagged_snapshot);
+        let tagged = tag.and_then(builds::tagged_snapshot).filter(|_| self.image_keys().is_empty());
         // A registry's image of the same name could be a stranger's.
         if let Some(name) = tagged.filter(|_| !builds::uses_tags(&self.pod)) {
             let message = format!(
@@ -136,7 +145,8 @@ impl Builder {
         };
         let record = self.engine.get(&self.key_of(Kind::PodSnapshot, name)).ok_or_else(missing)?;
         let snapshot = v1::PodSnapshot::from_object(&record.object).ok_or_else(missing)?;
-        if let Some(obstacle) = snapshots::obstacle(snapshot) {
+        let unsigned = image_keys::snapshot_obstacle(snapshot, &self.image_keys());
+        if let Some(obstacle) = snapshots::obstacle(snapshot).or(unsigned) {
             return Err(Failure::new("InvalidBaseImage", obstacle));
         }
         let content = snapshot.status.as_ref().and_then(|status| status.content.as_ref());

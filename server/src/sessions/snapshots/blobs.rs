@@ -159,7 +159,17 @@ fn resolve_image(
     let others = status.nodes.iter().filter(|other| *other != node.as_str()).cloned().collect();
     let content = status.content.clone();
     let nodes = ready_first(view, others);
-    Ok(v1::ResolvedImage { snapshot_uid, content, nodes, ..v1::ResolvedImage::default() })
+    let spec = view
+        .get(&key)
+        .and_then(|record| v1::PodSnapshot::from_object(&record.object)?.spec.as_ref());
+    let image_keys = spec.map(|spec| spec.image_keys.clone()).unwrap_or_default();
+    Ok(v1::ResolvedImage {
+        snapshot_uid,
+        content,
+        nodes,
+        image_keys,
+        ..v1::ResolvedImage::default()
+    })
 }
 
 fn is_assigned(snapshot: &v1::PodSnapshot, node: &NodeName) -> bool {

@@ -89,11 +89,16 @@ impl PodResources {
         let progress = Progress::default();
         let pull = Pull { image: container.image.clone(), progress: progress.clone() };
         self.update(spec, |allocation| allocation.pull = Some(pull));
+        let Container { pull_credentials, image_keys, .. } = container;
         let mut result =
-            self.images.ensure(&name, policy, &container.pull_credentials, &progress).await;
+            self.images.ensure_signed(&name, policy, pull_credentials, image_keys, &progress).await;
         // Try imported images after the registry, so that no node can replace an image that a
         // registry serves.
-        if result.is_err() && policy != PullPolicy::Always && !self.images.has(&name) {
+        if result.is_err()
+            && image_keys.is_empty()
+            && policy != PullPolicy::Always
+            && !self.images.has(&name)
+        {
             result = Box::pin(self.fetch_imported(spec, &name)).await.unwrap_or(result);
         }
         if result.is_err() || progress.snapshot().layers == 0 {
@@ -101,7 +106,10 @@ impl PodResources {
         }
         result.map_err(|error| {
             let mut wait = pull_failure_reason(&error);
-            if matches!(policy, PullPolicy::Always) && self.images.has(&name) {
+            if matches!(policy, PullPolicy::Always)
+                && image_keys.is_empty()
+                && self.images.has(&name)
+            {
                 let hint =
                     "the node has an image of this name: imagePullPolicy IfNotPresent uses it";
                 wait.message = format!("{}; {hint}", wait.message);

@@ -36,6 +36,7 @@ impl PodResources {
                 Ok(_) | Err(_) => return Ok(earlier),
             },
         };
+        source.check_keys(&container.image_keys)?;
         fetcher.fetch_snapshot(&source, &container.pull_credentials).await
     }
 
