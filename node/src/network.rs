@@ -11,6 +11,7 @@ mod conntrack;
 pub mod directory;
 mod dns_answers;
 pub mod dns_server;
+mod encryption;
 mod enforcement;
 mod firewall;
 mod health;
@@ -37,6 +38,7 @@ mod services;
 mod snapshot;
 mod upstream;
 mod warnings;
+mod wireguard;
 
 use std::{
     collections::BTreeSet,

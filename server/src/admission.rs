@@ -29,6 +29,7 @@ mod merge;
 mod metadata;
 mod names;
 mod network_change;
+pub(crate) mod network_encryption;
 mod network_policies;
 mod node_restriction;
 mod owners;

@@ -36,6 +36,7 @@ use self::{
     stream::NodeStream,
 };
 use crate::{
+    admission::network_encryption,
     auth::Identity,
     error::Error,
     reads::{Consistency, Reads},
@@ -75,6 +76,9 @@ impl NetworkRulesService {
         let node = identity.node().cloned().ok_or_else(forbidden)?;
         // A lagging server would roll back what the node has learned from another server.
         let view = self.0.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        if !request.get_ref().supports_encryption && network_encryption::setting(&view).is_some() {
+            return Err(Error::Forbidden(network_encryption::AGENT_TOO_OLD.to_owned()).into());
+        }
         let peers = request.get_ref().with_peers.then(|| PeerFeed::new(self.0.directory.clone()));
         Ok(NodeStream::open(Arc::clone(&self.0), node, peers, &view))
     }

@@ -261,6 +261,7 @@ impl Providers {
         // The pod network enforces policies for every provider that uses it.
         if report.network_modes.iter().any(|mode| mode == NetworkMode::Nat.as_str()) {
             report.features.push(Feature::NetworkPolicy.to_string());
+            report.features.push(Feature::NetworkEncryption.to_string());
             report.features.push(Feature::NetworkGroups.to_string());
         }
         *latest = Some((number, report.clone()));

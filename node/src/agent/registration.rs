@@ -265,7 +265,7 @@ impl Registration {
             images: images::select_reported(&self.images.list()),
             pod_cidrs: self.networks.pod_cidr().iter().map(ToString::to_string).collect(),
             pod_addresses: self.networks.addresses_in_use(),
-            ..Default::default()
+            wireguard_public_key: self.networks.wireguard_public_key().into(),
         }
     }
 }

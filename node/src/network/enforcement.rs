@@ -24,6 +24,7 @@ pub(super) struct Applied {
     rules: Table,
     services: Table,
     pub(super) policies: policies::Enforced,
+    pub(super) encryption: super::encryption::Applied,
     host_port_udp: Targets,
     service_udp: Targets,
 }
@@ -34,6 +35,7 @@ impl NetworkManager {
         // Serialize the updates, so that the last one sees all earlier changes.
         let mut applied = self.lock_applied();
         let Some(rules) = self.rules() else { return Ok(()) };
+        self.enforce_encryption(&mut applied.encryption, rules.range, &rules.others)?;
         let name = self.name();
         let written =
             applied.rules.ensure(&name, rules.text(), || hosts::restore_commands(&name))?;
@@ -73,6 +75,7 @@ impl NetworkManager {
         let mut applied = self.lock_applied();
         applied.rules.is_intact(&name)
             && applied.policies.is_intact(&name)
+            && applied.encryption.is_intact(&name)
             && applied.services.is_intact(&services::table(&name))
     }
 
@@ -84,12 +87,12 @@ impl NetworkManager {
             let state = self.lock();
             state.others.remote().collect::<BTreeSet<_>>() == state.routes
         };
-        if has_routes { Ok(()) } else { self.apply_routes() }
+        if has_routes && self.is_tunnel_current() { Ok(()) } else { self.apply_routes() }
     }
 
     /// Creates or restores the routes to the pods of other nodes.
     pub(super) fn apply_routes(&self) -> io::Result<()> {
-        let _guard = self.lock_applied();
+        let mut applied = self.lock_applied();
         let (range, routes, previous) = {
             let state = self.lock();
             // Add no routes during a pod CIDR conflict: the conflicting node's gateway address
@@ -105,7 +108,11 @@ impl NetworkManager {
             return Ok(());
         }
         let node = (&*self.name(), range, &self.settings.options);
-        overlay::reconcile(node, &Snapshot::take()?, &routes, &previous)?;
+        let tunnel = self.lock().tunnel();
+        match tunnel {
+            Some(tunnel) => applied.encryption.reconcile(node, tunnel)?,
+            None => overlay::reconcile(node, &Snapshot::take()?, &routes, &previous)?,
+        }
         if routes != previous {
             fs::write(self.dir.join(ROUTES_FILE), serde_json::to_vec(&routes)?)?;
             self.lock().routes = routes;

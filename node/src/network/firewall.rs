@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use boss_base::firewall::{self, Packet, Traffic};
 
-use super::{Range, host, overlay};
+use super::{Range, host};
 
 /// The maximum number of chains in a report.
 const REPORTED_CHAINS_MAX: usize = 6;
@@ -18,6 +18,8 @@ pub(super) struct Node {
     pub(super) dns_port: u16,
     /// The host address of another node.
     pub(super) peer: Option<Ipv4Addr>,
+    /// The UDP port to which other nodes send pod traffic.
+    pub(super) overlay_port: u16,
 }
 
 /// Describes the chains that drop the node's traffic, with the commands that allow it. Runs `nft`.
@@ -44,7 +46,7 @@ impl Node {
         let from_peer = self.peer.map(|source| Packet {
             input_interface: Some(self.uplink.clone()),
             source: Some(source),
-            ..from_pod(Traffic::Port("udp", overlay::PORT), "", "udp", overlay::PORT)
+            ..from_pod(Traffic::Port("udp", self.overlay_port), "", "udp", self.overlay_port)
         });
         let forwarded = from_pod(Traffic::Forwarded, &self.uplink, "tcp", 443);
         let dns = from_pod(Traffic::Dns, "", "udp", self.dns_port);

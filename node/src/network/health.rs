@@ -22,6 +22,8 @@ pub enum Problem {
     SetupFailed,
     /// The table of services cannot be written.
     ServicesFailed,
+    /// Pod traffic must be encrypted, and the kernel has no WireGuard.
+    WireGuardUnavailable,
     /// The routes to other nodes cannot be created.
     OverlayFailed,
     /// The link of a pod cannot be restored.

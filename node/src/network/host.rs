@@ -101,7 +101,12 @@ impl Host {
         remove_pod_links(&netlink, name, &Snapshot::take()?);
         let _ = netlink.apply([netlink::remove_link(&services::overlay_link(name))]);
         let _ = netlink.apply([netlink::remove_link(name)]);
-        let tables = [name.to_owned(), services::table(name), policies::table_name(name)];
+        let tables = [
+            name.to_owned(),
+            services::table(name),
+            policies::table_name(name),
+            super::encryption::table_name(name),
+        ];
         load_ruleset(&tables.map(|table| rules::removal_script(&table)).concat())
     }
 }

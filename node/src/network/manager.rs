@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     Network, NetworkRequest, Peers, Policy, Problem, Problems, Range, Servers, Settings,
+    encryption::{self, Encryption},
     enforcement::Applied,
     host, hosts,
     netlink::{self, Netlink},
@@ -92,6 +93,7 @@ pub(super) struct State {
     pub(super) api_server: Option<std::net::SocketAddrV4>,
     /// The cluster's other nodes.
     pub(super) others: Peers,
+    pub(super) encryption: Encryption,
     /// A change of rules or routes has failed and must be retried.
     pub(super) needs_retry: bool,
     /// The routes to other nodes that have been created.
@@ -172,6 +174,7 @@ impl NetworkManager {
         let servers = read_json(&shared.dir.join(SERVERS_FILE))?.unwrap_or_default();
         let routes = read_json(&shared.dir.join(ROUTES_FILE))?.unwrap_or_default();
         let others = read_json(&shared.dir.join(PEERS_FILE))?.unwrap_or_default();
+        let encryption = read_json(&shared.dir.join(encryption::FILE))?.unwrap_or_default();
         let assignments = shared.load_assignments()?;
         for (number, path) in list_files(&shared.dir.join(NETNS_DIR))? {
             if !assignments.values().any(|assignment| assignment.number.to_string() == number) {
@@ -190,6 +193,7 @@ impl NetworkManager {
             policies,
             others,
             routes,
+            encryption,
             network_policies,
             ..State::default()
         };

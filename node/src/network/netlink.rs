@@ -125,6 +125,11 @@ pub(super) fn add_empty_bridge(name: &str) -> Change {
     add_link("create a link for the node's address", name, vec![LinkInfo::Kind(InfoKind::Bridge)])
 }
 
+/// Adds a WireGuard link, without a key or peers.
+pub(super) fn add_wireguard(name: &str) -> Change {
+    add_link("create a WireGuard link", name, vec![LinkInfo::Kind(InfoKind::Wireguard)])
+}
+
 /// Adds a VXLAN link, which accepts packets with the given `vni`.
 pub(super) fn add_overlay(
     name: &str,

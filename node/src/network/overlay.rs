@@ -50,7 +50,10 @@ pub(super) fn reconcile(
         _ => None,
     };
     let mut link = snapshot.link(&name);
-    if link.take_if(|link| routes.is_empty() || link.source != source).is_some() {
+    if link
+        .take_if(|link| routes.is_empty() || link.is_wireguard || link.source != source)
+        .is_some()
+    {
         netlink.apply([netlink::remove_link(&name)])?;
     }
     let Some(path_mtu) = routes.iter().map(|(_, machine)| path_mtu_to(*machine)).min() else {
@@ -102,7 +105,7 @@ fn changes(
 }
 
 /// The path MTU towards a machine.
-fn path_mtu_to(machine: Ipv4Addr) -> u32 {
+pub(super) fn path_mtu_to(machine: Ipv4Addr) -> u32 {
     let connected = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
         .and_then(|socket| socket.connect((machine, PORT)).map(|()| socket));
     let mtu = connected.ok().and_then(|socket| getsockopt(&socket, IpMtu).ok());

@@ -9,6 +9,8 @@ use std::{
 use boss_proto::{prefix::Prefix, v1::Node};
 use serde::{Deserialize, Serialize};
 
+use super::{Range, wireguard};
+
 /// Another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Peer {
@@ -19,6 +21,9 @@ struct Peer {
     /// Whether the node's agent runs on this machine too.
     #[serde(rename = "is_here")]
     is_on_this_machine: bool,
+    /// The node's WireGuard key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    public_key: Option<wireguard::Key>,
     /// The addresses of the node's pods, by namespace.
     pods: BTreeMap<String, Vec<Ipv4Addr>>,
 }
@@ -57,6 +62,16 @@ impl Peers {
         remote.filter_map(|peer| Some((peer.prefix, peer.machine?)))
     }
 
+    /// The nodes on other machines that have a WireGuard key.
+    pub(super) fn with_keys(&self) -> BTreeMap<wireguard::Key, wireguard::Peer> {
+        let remote = self.0.iter().filter(|peer| !peer.is_on_this_machine);
+        let peers = remote.filter_map(|peer| {
+            let range = Range::from_prefix(peer.prefix)?;
+            Some((peer.public_key?, wireguard::Peer { machine: peer.machine?, range }))
+        });
+        peers.collect()
+    }
+
     /// Explains why other nodes cannot reach this node's pods, if its address is the cause.
     pub(super) fn unreachable_reason(&self, node: &Node) -> Option<String> {
         let address: IpAddr = node.status.as_ref()?.addresses.first()?.parse().ok()?;
@@ -93,6 +108,7 @@ impl Peer {
             prefix,
             machine,
             is_on_this_machine: addresses.into_iter().any(is_local),
+            public_key: status.wireguard_public_key[..].try_into().ok(),
             pods,
         })
     }

@@ -262,6 +262,7 @@ impl Reconciler {
                 range: setup.range,
                 dns_port: setup.dns_port,
                 peer: state.others.remote().next().map(|(_, machine)| machine),
+                overlay_port: state.encryption.overlay_port(),
             })
         };
         if let Some(node) = node {

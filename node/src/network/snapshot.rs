@@ -39,6 +39,7 @@ const IFLA_IFNAME: u16 = 3;
 const IFLA_MTU: u16 = 4;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_GROUP: u16 = 27;
+const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const IFLA_VXLAN_LOCAL: u16 = 4;
 const IFA_ADDRESS: u16 = 1;
@@ -69,6 +70,7 @@ pub(super) struct Link {
     pub(super) group: u32,
     /// The fixed source address, if it is a vxlan link with one.
     pub(super) source: Option<Ipv4Addr>,
+    pub(super) is_wireguard: bool,
 }
 
 struct Route {
@@ -164,12 +166,15 @@ impl Snapshot {
             LINK => {
                 let name = String::from_utf8_lossy(field(IFLA_IFNAME)?.strip_suffix(b"\0")?);
                 let data = field(IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_DATA));
+                let link_kind =
+                    field(IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
                 let link = Link {
                     index: read_u32(body.get(4..)?)?,
                     flags: read_u32(body.get(8..)?)?,
                     mtu: read_u32(field(IFLA_MTU)?)?,
                     group: field(IFLA_GROUP).and_then(read_u32).unwrap_or_default(),
                     source: data.and_then(|data| read_ipv4(attribute(data, IFLA_VXLAN_LOCAL)?)),
+                    is_wireguard: link_kind == Some(&b"wireguard\0"[..]),
                 };
                 self.links.insert(name.into_owned(), link);
             }

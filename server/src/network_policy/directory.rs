@@ -15,11 +15,12 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     prefix::Prefix,
-    v1::{Node, PeerNode, PeerPods, PeerTable, PeersUpdate},
+    v1::{NetworkEncryption, Node, PeerNode, PeerPods, PeerTable, PeersUpdate},
 };
 use boss_raft::state::View;
 
 use self::table::{Cursor, Table};
+use crate::admission::network_encryption;
 
 /// The number of namespaces that a node stays subscribed to after their last pod on it was deleted,
 /// because another pod often follows soon.
@@ -33,7 +34,8 @@ pub(super) struct Directory {
     last_id: u32,
     nodes: Table,
     namespaces: HashMap<String, Table>,
-    /// Incremented on every row change.
+    encryption: Option<NetworkEncryption>,
+    /// Incremented on every change.
     version: u64,
 }
 
@@ -49,6 +51,7 @@ struct Member {
 #[derive(Default)]
 pub(super) struct SentState {
     own_id: u32,
+    encryption: Option<NetworkEncryption>,
     pub(super) has_pod_cidr: bool,
     nodes: Option<Cursor>,
     namespaces: BTreeMap<String, Option<Cursor>>,
@@ -73,6 +76,10 @@ impl Directory {
             }
         };
         self.revision = Some(view.revision());
+        let encryption = network_encryption::setting(view);
+        if std::mem::replace(&mut self.encryption, encryption) != encryption {
+            self.version += 1;
+        }
         for name in names {
             let record = view.get(&Key::cluster(Kind::Node, &*name));
             self.set(name, record.and_then(|record| record.node()));
@@ -150,8 +157,11 @@ impl Directory {
         });
         let nodes = self.nodes.changes(&mut sent.nodes);
         let is_same_id = std::mem::replace(&mut sent.own_id, own_id) == own_id;
-        let has_changes = !is_same_id || nodes.is_some() || !namespaces.is_empty();
-        has_changes.then_some(PeersUpdate { own_id, nodes, namespaces, encryption: None })
+        let encryption = self.encryption;
+        let is_same_setting = std::mem::replace(&mut sent.encryption, encryption) == encryption;
+        let has_changes =
+            !is_same_id || !is_same_setting || nodes.is_some() || !namespaces.is_empty();
+        has_changes.then_some(PeersUpdate { own_id, nodes, namespaces, encryption })
     }
 }
 

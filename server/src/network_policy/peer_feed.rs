@@ -57,8 +57,14 @@ impl SharedDirectory {
                 drop(self.lock_at(&view));
                 view.revision()
             };
-            let mut watcher = handle.watch(WatchFilter::in_kind(Kind::Node), revision);
-            if watcher.next().await == Err(WatchError::Closed) {
+            let mut nodes = handle.watch(WatchFilter::in_kind(Kind::Node), revision);
+            // The system namespace has the setting for encryption.
+            let mut namespaces = handle.watch(WatchFilter::in_kind(Kind::Namespace), revision);
+            let changed = tokio::select! {
+                changed = nodes.next() => changed.map(drop),
+                changed = namespaces.next() => changed.map(drop),
+            };
+            if changed == Err(WatchError::Closed) {
                 return;
             }
             tokio::task::yield_now().await;

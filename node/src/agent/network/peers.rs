@@ -5,21 +5,25 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
+    time::Duration,
 };
 
-use boss_base::tasks::Tasks;
+use boss_base::{clock::Clock, tasks::Tasks};
 use boss_client::{Client, Informer, Query};
 use boss_proto::{
     object::Resource,
     v1::{
-        NamespaceAddresses, Node, NodeSpec, NodeStatus, ObjectMeta, PeerNode, PeerPods, PeerTable,
-        PeersUpdate,
+        NamespaceAddresses, NetworkEncryption, Node, NodeSpec, NodeStatus, ObjectMeta, PeerNode,
+        PeerPods, PeerTable, PeersUpdate,
     },
 };
 use prost::Message;
 use tokio::sync::watch;
 
 use crate::network::Networks;
+
+/// How often the age of the WireGuard key is checked.
+const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Forwards peer updates to the pod network, batching updates that arrive quickly.
 #[derive(Default)]
@@ -68,6 +72,7 @@ impl Peers {
         node_name: &str,
         client: &Client,
         networks: &Networks,
+        clock: &dyn Clock,
         tasks: &Tasks,
     ) {
         let mut source = self.source.subscribe();
@@ -93,12 +98,24 @@ impl Peers {
                 }
                 continue;
             }
+            let (encryption, published, nodes) = {
+                let source = source.borrow();
+                let tables = &source.tables;
+                let own = tables.nodes.get(&tables.own_id);
+                let published = own.map(|row| row.public_key.clone()).unwrap_or_default();
+                (tables.encryption, published, tables.nodes(node_name))
+            };
             if updates > 0 {
-                let nodes = source.borrow().tables.nodes(node_name);
+                // First, so that no unencrypted route is created.
+                networks.set_encryption(encryption, &published, clock.unix_seconds()).await;
                 networks.set_nodes(&nodes).await;
                 self.applied.send_replace(updates);
             }
-            let _ = source.changed().await;
+            while tokio::time::timeout(KEY_CHECK_INTERVAL, source.changed()).await.is_err() {
+                if encryption.is_some() {
+                    networks.set_encryption(encryption, &published, clock.unix_seconds()).await;
+                }
+            }
         }
     }
 }
@@ -107,6 +124,7 @@ impl Peers {
 #[derive(Default)]
 struct Tables {
     own_id: u32,
+    encryption: Option<NetworkEncryption>,
     nodes: BTreeMap<u32, PeerNode>,
     namespaces: BTreeMap<String, BTreeMap<u32, PeerPods>>,
 }
@@ -114,6 +132,7 @@ struct Tables {
 impl Tables {
     fn apply(&mut self, update: PeersUpdate) {
         self.own_id = update.own_id;
+        self.encryption = update.encryption;
         if let Some(table) = update.nodes {
             apply(&mut self.nodes, table, |row| row.id);
         }
@@ -144,6 +163,7 @@ impl Tables {
                 status: Some(NodeStatus {
                     addresses: node_addresses.map(|ip| ip.to_string()).collect(),
                     pod_addresses: pods.collect(),
+                    wireguard_public_key: row.public_key.clone(),
                     ..NodeStatus::default()
                 }),
                 ..Node::default()

@@ -47,7 +47,7 @@ pub(crate) fn start(
         tokio::select! {
             () = token.cancelled() => {}
             () = networks.run_policy_sync() => {}
-            () = peers.run(node.as_str(), &client, &networks, &parent) => {}
+            () = peers.run(node.as_str(), &client, &networks, &*clock, &parent) => {}
             () = follow(&client, &networks, &peers, &*clock) => {}
         }
     });
@@ -107,7 +107,7 @@ pub(crate) async fn open(
 ) -> Result<Streaming<NetworkRulesUpdate>, Option<Status>> {
     let mut client =
         NetworkRulesClient::new(connection).max_decoding_message_size(UPDATE_BYTES_MAX);
-    let request = WatchNetworkRulesRequest { with_peers: true, supports_encryption: false };
+    let request = WatchNetworkRulesRequest { with_peers: true, supports_encryption: true };
     let opening = client.watch(session.request(request));
     Ok(tokio::time::timeout(session.stretch(OPEN_TIMEOUT), opening)
         .await

@@ -16,6 +16,7 @@ impl Handler for v1::Namespace {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         runtime::check_label(request.old(), self, report);
         request.context.check_image_keys(request.old(), self, report);
+        request.context.check_encryption_setting(request.key, request.old(), self, report);
     }
 }
 
@@ -24,9 +25,9 @@ impl Handler for v1::Node {
         node::check(self, report);
     }
 
-    fn admit_status(&mut self, _request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+    fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
         node::check_status(self.status.as_ref(), report);
-        Ok(())
+        request.context.check_node_encryption(request.old(), self, report)
     }
 }
 
