@@ -1,6 +1,8 @@
 //! Tests images on a cluster: private images from a real registry, garbage collection, and the
 //! status of containers that cannot start.
 
+mod signatures;
+
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use boss_chaos_tests::{

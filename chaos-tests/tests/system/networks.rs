@@ -1,6 +1,8 @@
 //! Tests pod networking on a cluster: host port conflicts affect scheduling, and Services are
 //! reachable from everywhere.
 
+mod encryption;
+
 use std::{
     collections::BTreeSet,
     fs::{self, File},
