@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use boss_proto::v1::{self, blobs_client::BlobsClient, pod_snapshots_client::PodSnapshotsClient};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 
 use crate::{Client, Deadlines, Error};
 
@@ -18,6 +20,18 @@ impl Client {
         let deadlines =
             Deadlines { attempt: PUSH_TIMEOUT, overall: PUSH_TIMEOUT, ..self.deadlines() };
         Ok(self.with_deadlines(deadlines).unary(request, send).await?.digest)
+    }
+
+    /// Streams one layer of a snapshot as a tar archive. The caller must verify its digest.
+    pub async fn read_snapshot_layer(
+        &self,
+        request: v1::ReadLayerRequest,
+    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+        let send = |channel, request| async move {
+            PodSnapshotsClient::new(channel).read_layer(request).await
+        };
+        let chunks: tonic::Streaming<v1::BlobChunk> = self.open_stream(request, send).await?;
+        Ok(chunks.map_ok(|chunk| chunk.data).map_err(|status| Error::from_status(&status)).boxed())
     }
 
     /// Fails unless some node currently has all files of the snapshot.

@@ -90,7 +90,11 @@ pub fn new_tag(namespace: &str, image: &str, snapshot: &str) -> Option<ImageTag>
     let name = tag_name(image)?;
     Some(ImageTag {
         metadata: Some(ObjectMeta { namespace: namespace.to_owned(), name, ..Default::default() }),
-        spec: Some(ImageTagSpec { image: image.to_owned(), snapshot_name: snapshot.to_owned() }),
+        spec: Some(ImageTagSpec {
+            image: image.to_owned(),
+            snapshot_name: snapshot.to_owned(),
+            ..Default::default()
+        }),
         ..ImageTag::default()
     })
 }

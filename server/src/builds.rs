@@ -19,11 +19,13 @@ pub(crate) const CREDENTIALS_SUFFIX: &str = ".build-credentials";
 /// The key of an image pull secret.
 pub(crate) const DOCKER_CONFIG_KEY: &str = ".dockerconfigjson";
 
-/// Returns the ImageTag that an image name has in a namespace.
+/// Returns the ImageTag that an image name has in a namespace. The tag of a pulled image does not
+/// count, or one `docker pull` would pin that name for all pods.
 pub(crate) fn find_tag<'v>(view: &'v View, namespace: &str, image: &str) -> Option<&'v Record> {
     // Most namespaces have no tags, and their pods need not pay for the hash.
     view.list(Kind::ImageTag, Some(namespace)).next()?;
-    view.get(&Key::new(Kind::ImageTag, namespace, builds::tag_name(image)?)).map(|tag| &**tag)
+    let tag = view.get(&Key::new(Kind::ImageTag, namespace, builds::tag_name(image)?))?;
+    ImageTag::from_object(&tag.object)?.spec.as_ref()?.pulled.is_none().then_some(&**tag)
 }
 
 /// Returns the name of the snapshot that an ImageTag refers to.

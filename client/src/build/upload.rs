@@ -1,6 +1,11 @@
 //! Uploads the files of a build context to one node.
 
-use std::{fs::File, io::Read, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::Read,
+    path::PathBuf,
+};
 
 use boss_proto::v1::{self, build_contexts_client::BuildContextsClient};
 use bytes::Bytes;
@@ -70,6 +75,33 @@ impl ContextUpload {
         let ((), mut digests) =
             tokio::try_join!(produce, async { self.send(receiver).await.map_err(E::from) })?;
         Ok(digests.pop().ok_or_else(|| malformed_response("an upload without a digest"))?)
+    }
+
+    /// Uploads small files in one call, and returns their digests in the same order.
+    pub async fn add_all(&mut self, files: Vec<Bytes>) -> Result<Vec<String>, Error> {
+        let hash = |file: &Bytes| digest(&file[..]).expect("reading from memory cannot fail");
+        let digests: Vec<String> = files.iter().map(hash).collect();
+        let mut missing = BTreeSet::from_iter(self.find_missing(digests.clone()).await?);
+        let mut chunks = Vec::new();
+        for (file, _) in files.iter().zip(&digests).filter(|(_, digest)| missing.remove(*digest)) {
+            let parts = file.chunks(CHUNK_BYTES).map(|part| file.slice_ref(part));
+            chunks.extend(parts.map(|data| Chunk { data, ..Chunk::default() }));
+            chunks.push(Chunk { end_of_file: true, ..Chunk::default() });
+        }
+        if !chunks.is_empty() {
+            let (sender, receiver) = mpsc::channel(chunks.len());
+            for chunk in chunks {
+                sender.try_send(chunk).expect("the channel has room for all chunks");
+            }
+            drop(sender);
+            self.send(receiver).await?;
+        }
+        Ok(digests)
+    }
+
+    /// Restricts the upload, and thereby the build, to nodes with these labels.
+    pub fn select_nodes(&mut self, labels: BTreeMap<String, String>) {
+        self.target.node_selector = labels;
     }
 
     /// Uploads the list of files, which completes the context.

@@ -130,12 +130,18 @@ impl Builds {
                 response.digests = self.checksum(namespace_uid, call).await?
             }
             Some(Body::Inspect(call)) => {
-                response.content = Some(Box::pin(self.inspect(namespace, &call)).await?);
+                let (content, pulled) = Box::pin(self.inspect(namespace, &call)).await?;
+                response.content = Some(content);
+                response.pulled = pulled;
                 response.verified = !call.image_keys.is_empty();
             }
             Some(Body::Step(call)) => {
                 response.content =
                     Some(Box::pin(self.step(namespace, namespace_uid, &call)).await?);
+            }
+            Some(Body::LoadLayers(call)) => {
+                response.content =
+                    Some(Box::pin(self.images.load_layers(namespace_uid, call)).await?);
             }
             Some(Body::Output(pod_uid)) if is_file_name(&pod_uid) => {}
             _ => return Err(Error::Other("the agent does not support this request: upgrade it")),

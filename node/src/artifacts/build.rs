@@ -8,6 +8,7 @@ mod extract;
 mod layer;
 mod owner;
 mod select;
+mod source;
 mod storage;
 mod tree;
 

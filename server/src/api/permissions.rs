@@ -151,6 +151,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Sandboxes/UpdateNetwork", permission("update")),
     ("/boss.v1.Sandboxes/ReadEgressLog", Access::Permission { verb: "get", subresource: "log" }),
     ("/boss.v1.PodSnapshots/Push", permission("get")),
+    ("/boss.v1.PodSnapshots/ReadLayer", permission("get")),
     ("/boss.v1.PodSnapshots/Verify", permission("get")),
     // These permissions are on builds.
     ("/boss.v1.BuildContexts/FindMissing", permission("create")),
@@ -236,7 +237,7 @@ pub enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 22] = [
+const ALWAYS_AUDITED: [&str; 23] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Tokens/CreateForSandbox",
@@ -259,6 +260,7 @@ const ALWAYS_AUDITED: [&str; 22] = [
     "/boss.v1.Volumes/Restore",
     "/boss.v1.Volumes/Purge",
     "/boss.v1.PodSnapshots/Push",
+    "/boss.v1.PodSnapshots/ReadLayer",
 ];
 
 /// Returns whether every request to the method is recorded in the audit log.
@@ -291,6 +293,7 @@ const STREAMS: &[&str] = &[
     "/boss.v1.Images/Pull",
     "/boss.v1.Audit/Read",
     "/boss.v1.Blobs/Read",
+    "/boss.v1.PodSnapshots/ReadLayer",
     "/boss.v1.Cluster/SaveSnapshot",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];

@@ -12,6 +12,7 @@ mod mounts;
 mod plan;
 mod pod;
 mod secrets;
+mod source;
 mod stages;
 mod step;
 

@@ -10,12 +10,17 @@ use boss_proto::{
     image::Reference,
     key::Key,
     kind::Kind,
+    limits::EXEC_MESSAGE_BYTES_MAX,
     object::Resource,
     snapshots::{self, TUNNEL_PATH},
     v1::{self, pod_snapshots_server::PodSnapshots, snapshot_call::Body},
 };
 use boss_raft::state::{View, rbac::Attributes};
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    stream::{BoxStream, FuturesUnordered},
+};
+use tokio_util::io::ReaderStream;
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::blobs::BlobsService;
@@ -112,6 +117,31 @@ impl PodSnapshotsService {
 
 #[tonic::async_trait]
 impl PodSnapshots for PodSnapshotsService {
+    type ReadLayerStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
+
+    async fn read_layer(
+        &self,
+        request: Request<v1::ReadLayerRequest>,
+    ) -> Result<Response<Self::ReadLayerStream>, Status> {
+        let identity = Identity::from_request(&request).map_err(Error::from)?;
+        let v1::ReadLayerRequest { namespace, name, digest } = request.get_ref().clone();
+        let key = Key::new(Kind::PodSnapshot, namespace, name);
+        Subject::set(&request, |_| key.to_string());
+        let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        authorize(&view, &identity, &Attributes::for_object("get", &key)).map_err(Error::from)?;
+        let (snapshot_uid, status) = usable_snapshot(&view, &key)?;
+        check_layer(&key, status, &digest)?;
+        let call = Body::Send(v1::SendBlobCall { snapshot_uid, digest, ..Default::default() });
+        let mut failure = Error::Precondition(format!("no node has a copy of {key}"));
+        for node in ready_first(&view, status.nodes.clone()) {
+            match self.sessions.snapshot_rpc(&identity.uid, &node, call.clone()).await {
+                Ok((_, frames)) => return Ok(Response::new(blob_chunks(frames))),
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure.into())
+    }
+
     async fn push(
         &self,
         request: Request<v1::PushSnapshotRequest>,
@@ -174,6 +204,28 @@ impl Sessions {
         );
         Err(Error::Precondition(message))
     }
+}
+
+/// Streams the blob that follows an agent's response.
+fn blob_chunks(frames: Frames<PodConnection>) -> BoxStream<'static, Result<v1::BlobChunk, Status>> {
+    let chunks = ReaderStream::with_capacity(frames.into_remainder(), EXEC_MESSAGE_BYTES_MAX);
+    let chunks = chunks.map(|read| match read {
+        Ok(data) => Ok(v1::BlobChunk { data }),
+        Err(error) => Err(Status::from(Error::Unavailable(error.to_string()))),
+    });
+    chunks.boxed()
+}
+
+fn check_layer(key: &Key, status: &v1::PodSnapshotStatus, digest: &str) -> Result<(), Error> {
+    let mut layers = status.content.iter().flat_map(|content| &content.layers);
+    if !layers.any(|layer| layer.digest == digest) {
+        return Err(Error::NotFound(format!("{key} has no such layer: see its status.content")));
+    }
+    if status.content.iter().any(|content| !content.private_base.is_empty()) {
+        let message = format!("the base image of {key} needs credentials: push it instead");
+        return Err(Error::Precondition(message));
+    }
+    Ok(())
 }
 
 fn check_target(image: &str) -> Result<(), Error> {

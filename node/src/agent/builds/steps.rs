@@ -36,20 +36,22 @@ const SYSTEM_MOUNTS: [&str; 7] = [
 const NO_FILES: &str = "the node does not have the files of the step's pod: start the build again";
 
 impl Builds {
-    /// Returns the digest and the OCI configuration of a base image.
+    /// Returns the digest and the OCI configuration of a base image, and its origin.
     pub(super) async fn inspect(
         &self,
         namespace: &str,
         call: &v1::BaseImageCall,
-    ) -> Result<v1::ImageContent, Error> {
+    ) -> Result<(v1::ImageContent, Option<v1::PulledImage>), Error> {
         let image = Box::pin(self.base_image(namespace, call)).await?;
-        Ok(v1::ImageContent {
+        let content = v1::ImageContent {
             digest: image.digest.to_string(),
             config: serde_json::json!({ "config": OciConfig::from(image.config.clone()) })
                 .to_string(),
             architecture: build::architecture(),
             ..Default::default()
-        })
+        };
+        let name = call.image.parse::<Reference>().ok();
+        Ok((content, name.map(|name| self.images.describe_pull(&name, &image))))
     }
 
     pub(super) async fn step(
@@ -193,7 +195,9 @@ impl Builds {
     ) -> Result<ImageGuard, artifacts::Error> {
         let name: Reference = call.image.parse()?;
         let pinned = call.digest.parse().map_or_else(|_| name.clone(), |digest| name.at(digest));
-        let policy = if call.always_pull { PullPolicy::Always } else { PullPolicy::IfNotPresent };
+        let always_pull =
+            call.always_pull && !(call.keep_imported && self.images.has_imported(&name));
+        let policy = if always_pull { PullPolicy::Always } else { PullPolicy::IfNotPresent };
         if !call.image_keys.is_empty() {
             // Use the name: the signature may be of an index, whose digest the call does not have.
             let progress = Progress::default();
@@ -203,7 +207,7 @@ impl Builds {
                 .await;
         }
         let pulled = self.images.ensure(&pinned, policy, credentials, &Progress::default()).await;
-        if pulled.is_ok() || call.always_pull || self.images.has(&name) {
+        if pulled.is_ok() || (always_pull && !call.keep_imported) || self.images.has(&name) {
             return pulled;
         }
         match Box::pin(self.fetcher.resolve(namespace, &name.to_string())).await {

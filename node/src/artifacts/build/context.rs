@@ -184,11 +184,11 @@ fn hash_entry(hash: &mut Context, path: &Path, entry: &Entry) {
     hash.update(format!("{path:?} {:o} {content}\n", entry.attributes.mode).as_bytes());
 }
 
-fn file_path(dir: &Path, digest: &str) -> io::Result<PathBuf> {
+pub(super) fn file_path(dir: &Path, digest: &str) -> io::Result<PathBuf> {
     Ok(dir.join(digest.parse::<Digest>().map_err(io::Error::other)?.hex()))
 }
 
-fn expired() -> io::Error {
+pub(super) fn expired() -> io::Error {
     io::Error::other(
         "the node lacks files of the build context: start the build again to upload them",
     )

@@ -1,6 +1,13 @@
 //! Validation of Builds and ImageTags. The build controller reports errors in the Dockerfile.
 
-use boss_proto::{builds, image::Digest, intent::RestartPolicy, labels, v1::BuildSpec};
+use boss_proto::{
+    builds,
+    image::{Digest, Reference},
+    intent::RestartPolicy,
+    labels,
+    snapshots::LAYERS_MAX,
+    v1::{BuildSpec, ImageSource},
+};
 
 use super::{
     Report,
@@ -21,6 +28,9 @@ pub(crate) fn check(spec: &BuildSpec, report: &mut Report) {
             report.add("spec.context.nodeName", "is missing", "upload with `bossctl build`");
         }
     }
+    if let Some(source) = &spec.source {
+        check_source(spec, source, report);
+    }
     if spec.step_timeout_seconds == Some(0) {
         report.add("spec.stepTimeoutSeconds", "is 0", "use at least 1");
     }
@@ -37,6 +47,26 @@ pub(crate) fn check(spec: &BuildSpec, report: &mut Report) {
     }
     for (index, image) in spec.tags.iter().enumerate() {
         check_image_name(&format!("spec.tags[{index}]"), image, report);
+    }
+}
+
+fn check_source(spec: &BuildSpec, source: &ImageSource, report: &mut Report) {
+    if !spec.dockerfile.is_empty() {
+        report.add("spec.source", "excludes spec.dockerfile", "remove one");
+    }
+    if source.image.is_empty() == source.layers.is_empty() {
+        report.add("spec.source", "needs either an image or layers", "set one");
+    } else if source.layers.is_empty() {
+        report.check("spec.source.image", source.image.parse::<Reference>().map(drop));
+    } else if spec.context.is_none() {
+        report.add("spec.context", "is missing", "upload the layers first");
+    }
+    if source.layers.len() > LAYERS_MAX {
+        let problem = format!("has {} entries, the limit is {LAYERS_MAX}", source.layers.len());
+        return report.add("spec.source.layers", problem, "flatten the image");
+    }
+    for (index, layer) in source.layers.iter().enumerate() {
+        report.check(format!("spec.source.layers[{index}]"), layer.parse::<Digest>().map(drop));
     }
 }
 

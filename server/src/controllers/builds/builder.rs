@@ -89,9 +89,13 @@ impl Builder {
         let build = async {
             let plan = self.plan().boxed().await?;
             let files = self.run_stages(&plan).boxed().await?;
-            self.with_timeout(self.save_image(&plan, &files).boxed()).await
+            let image = self.with_timeout(self.save_image(&plan, &files).boxed()).await;
+            if self.spec.source.is_some() {
+                self.discard_entry(&files).boxed().await?;
+            }
+            image.map(|image| (image, plan.pulled))
         };
-        let image = tokio::select! {
+        let (image, pulled) = tokio::select! {
             never = self.report_progress().boxed() => match never {},
             image = build => image?,
         };
@@ -100,6 +104,7 @@ impl Builder {
         let status = BuildStatus {
             snapshot_name: image.key.name.clone(),
             digest: content.map(|content| content.digest.clone()).unwrap_or_default(),
+            pulled,
             ..self.status(Phase::Succeeded)
         };
         self.finish(&status, Some(&image.key)).boxed().await

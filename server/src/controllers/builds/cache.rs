@@ -62,8 +62,10 @@ impl Step<'_> {
     pub(super) fn cache_prefix(&self) -> Key {
         let mut parts = vec![self.plan.architecture.clone(), self.parent.digest.clone()];
         parts.extend(self.inputs.iter().map(|input| input.digest.clone()));
+        // A build with a source discards its entry, so no other build may use that.
+        parts.extend(self.builder.spec.source.iter().map(|_| self.builder.uid.clone()));
         match &self.action {
-            Action::ClearConfig => {}
+            Action::ClearConfig | Action::Load(_) => {}
             Action::Import(image) => parts.extend([image.image.clone(), image.digest.clone()]),
             Action::Operation(operation) => {
                 parts.push(to_json(&cache_relevant(operation.clone())));

@@ -34,6 +34,8 @@ pub(super) struct Plan {
     pub(super) images: HashMap<String, BaseImage>,
     /// The digest of the context files that an operation reads, by the operation's JSON.
     pub(super) checksums: HashMap<String, String>,
+    /// The origin of `spec.source`.
+    pub(super) pulled: Option<v1::PulledImage>,
 }
 
 /// An image that a Dockerfile refers to.
@@ -41,15 +43,20 @@ pub(super) enum BaseImage {
     Snapshot(Snapshot),
     /// A pulled or imported image.
     OnNode(v1::BaseImageCall),
+    /// The digests of uploaded layers.
+    Layers(Vec<String>),
 }
 
 impl Builder {
     pub(super) async fn plan(&self) -> Result<Plan, Failure> {
-        let dockerfile = Dockerfile::parse(&self.spec.dockerfile)?;
         let mut plan = Plan { node: self.choose_node()?, ..Plan::default() };
         let node = self.engine.get(&Key::cluster(Kind::Node, &*plan.node));
         let label = node.and_then(|node| node.metadata().labels.get(ARCHITECTURE_LABEL).cloned());
         plan.architecture = label.unwrap_or_default();
+        if let Some(source) = &self.spec.source {
+            return self.with_timeout(self.plan_source(plan, source).boxed()).await;
+        }
+        let dockerfile = Dockerfile::parse(&self.spec.dockerfile)?;
         let options = self.options(&plan);
         let mut configs = BTreeMap::new();
         plan.stages = loop {
@@ -83,12 +90,13 @@ impl Builder {
     fn choose_node(&self) -> Result<String, Failure> {
         let view = self.engine.view();
         let context_node = self.spec.context.as_ref().map(|context| context.node_name.clone());
+        let key = self.spec.source.as_ref().map_or(&self.spec.dockerfile, |source| &source.image);
         let selector = &self.pod.node_selector;
         let message =
             "no Ready node can run the build: see `bossctl get nodes`, and check the node selector";
         context_node
             .filter(|node| is_node_ready(&view, node))
-            .or_else(|| choose_node(&view, &self.key.namespace, &self.spec.dockerfile, selector))
+            .or_else(|| choose_node(&view, &self.key.namespace, key, selector))
             .ok_or_else(|| Failure::transient("NoNode", message))
     }
 
@@ -100,10 +108,19 @@ impl Builder {
         if let Some(name) = self.snapshot_name(image)? {
             return self.resolve_snapshot(&name).await;
         }
+        self.pull_image(node, image).await.map(|(base, config, _)| (base, config))
+    }
+
+    pub(super) async fn pull_image(
+        &self,
+        node: &str,
+        image: &str,
+    ) -> Result<(BaseImage, ImageConfig, Option<v1::PulledImage>), Failure> {
         let call = v1::BaseImageCall {
             image: image.to_owned(),
             docker_configs: self.docker_configs(),
             always_pull: self.spec.pull,
+            keep_imported: self.spec.source.is_some(),
             image_keys: self.image_keys(),
             digest: String::new(),
         };
@@ -116,7 +133,7 @@ impl Builder {
         let content = answer.content.unwrap_or_default();
         let config = parse_config(&content)?;
         let call = v1::BaseImageCall { digest: content.digest, always_pull: false, ..call };
-        Ok((BaseImage::OnNode(call), config))
+        Ok((BaseImage::OnNode(call), config, answer.pulled))
     }
 
     fn image_keys(&self) -> Vec<String> {
@@ -138,7 +155,10 @@ impl Builder {
         Ok(snapshots::name_of(image).or(tagged).map(str::to_owned))
     }
 
-    async fn resolve_snapshot(&self, name: &str) -> Result<(BaseImage, ImageConfig), Failure> {
+    pub(super) async fn resolve_snapshot(
+        &self,
+        name: &str,
+    ) -> Result<(BaseImage, ImageConfig), Failure> {
         let missing = || {
             let message = format!("snapshot {name} not found: see `bossctl get snapshots`");
             Failure::new("InvalidBaseImage", message)

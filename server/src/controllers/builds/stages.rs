@@ -123,6 +123,9 @@ impl Stages<'_> {
                 Some(BaseImage::OnNode(image)) => {
                     (Snapshot::default(), Action::Import(image.clone()))
                 }
+                Some(BaseImage::Layers(layers)) => {
+                    (Snapshot::default(), Action::Load(layers.clone()))
+                }
                 None => return Err(Failure::interrupted(format!("{reference} was not resolved"))),
             },
         };

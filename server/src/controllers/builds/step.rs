@@ -49,6 +49,8 @@ pub(super) struct Step<'a> {
 pub(super) enum Action {
     /// Turns a pulled or imported image into a snapshot.
     Import(v1::BaseImageCall),
+    /// Turns uploaded layers into a snapshot.
+    Load(Vec<String>),
     /// Keeps only the parent's files, so that its configuration does not affect later steps' pods.
     ClearConfig,
     Operation(Operation),
@@ -158,7 +160,7 @@ impl<'a> Step<'a> {
         if let Some(operation) = self.pod_operation() {
             self.run_pod(entry, operation, &mut spec).boxed().await?;
         }
-        let call = Body::Step(self.call(entry, &spec.pod_uid));
+        let call = self.call(entry, &spec.pod_uid);
         let answer = engine.call(&spec.node_name, &entry.key.namespace, call).boxed();
         spec.content = match self.builder.with_timeout(answer).await {
             Ok(answer) => answer.content,
@@ -217,10 +219,21 @@ impl<'a> Step<'a> {
         added.map(snapshots::blob_bytes).fold(0, u64::saturating_add)
     }
 
-    fn call(&self, entry: &Record, pod_uid: &str) -> v1::StepCall {
+    fn call(&self, entry: &Record, pod_uid: &str) -> Body {
         let context = self.builder.spec.context.as_ref();
-        v1::StepCall {
-            snapshot_uid: entry.metadata().uid.clone(),
+        let snapshot_uid = entry.metadata().uid.clone();
+        let bytes_max = eviction::bytes_max(&self.builder.engine.view(), &entry.key.namespace);
+        let action = match &self.action {
+            Action::Import(image) => step_call::Action::Base(image.clone()),
+            Action::ClearConfig => step_call::Action::Config("{}".to_owned()),
+            Action::Operation(operation) => step_call::Action::Operation(to_json(operation)),
+            Action::Load(layers) => {
+                let layers = layers.clone();
+                return Body::LoadLayers(v1::LoadLayersCall { snapshot_uid, layers, bytes_max });
+            }
+        };
+        Body::Step(v1::StepCall {
+            snapshot_uid,
             parent: self.parent.image.clone(),
             input_uids: self
                 .snapshots()
@@ -228,13 +241,9 @@ impl<'a> Step<'a> {
                 .collect(),
             context_digest: context.map(|context| context.digest.clone()).unwrap_or_default(),
             pod_uid: pod_uid.to_owned(),
-            bytes_max: Some(eviction::bytes_max(&self.builder.engine.view(), &entry.key.namespace)),
-            action: Some(match &self.action {
-                Action::Import(image) => step_call::Action::Base(image.clone()),
-                Action::ClearConfig => step_call::Action::Config("{}".to_owned()),
-                Action::Operation(operation) => step_call::Action::Operation(to_json(operation)),
-            }),
-        }
+            bytes_max: Some(bytes_max),
+            action: Some(action),
+        })
     }
 
     async fn use_entry(&self, entry: &Record) -> Result<Snapshot, Failure> {

@@ -9,17 +9,15 @@ use boss_proto::{
     image::Reference,
     key::Key,
     kind::Kind,
-    limits::EXEC_MESSAGE_BYTES_MAX,
     object::Resource,
     snapshots::{self, Phase},
     v1::{self, blobs_server::Blobs, snapshot_call::Body},
 };
 use boss_raft::state::View;
-use futures_util::{StreamExt, stream::BoxStream};
-use tokio_util::io::ReaderStream;
+use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::{ready_first, usable_snapshot};
+use super::{blob_chunks, ready_first, usable_snapshot};
 use crate::{
     auth::Identity,
     builds,
@@ -93,12 +91,7 @@ impl Blobs for BlobsService {
         let call = Body::Send(v1::SendBlobCall { snapshot_uid, image, digest });
         let result = self.sessions.snapshot_rpc(&identity.uid, &node_name, call).await;
         let (_, frames) = result.map_err(Error::from)?;
-        let chunks = ReaderStream::with_capacity(frames.into_remainder(), EXEC_MESSAGE_BYTES_MAX);
-        let chunks = chunks.map(|read| match read {
-            Ok(data) => Ok(v1::BlobChunk { data }),
-            Err(error) => Err(Status::from(Error::Unavailable(error.to_string()))),
-        });
-        Ok(Response::new(chunks.boxed()))
+        Ok(Response::new(blob_chunks(frames)))
     }
 
     async fn review(
