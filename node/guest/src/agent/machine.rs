@@ -5,6 +5,7 @@ mod blocked_locks;
 mod clock;
 mod drivers;
 mod export;
+mod image_volumes;
 mod modprobe;
 mod network;
 mod preload;
@@ -213,6 +214,7 @@ impl MachineState {
                 set_cgroup(&limit.name, &limit.value)?;
             }
         }
+        image_volumes::mount(desired)?;
         if desired.read_only_root && !previous.read_only_root {
             desired.writable_paths.iter().try_for_each(|path| root::keep_writable(path))?;
         }
