@@ -56,7 +56,7 @@ pub use self::{
     commands::{CommandHandle, CommandOptions},
     error::{Error, NotStarted, NotStartedReason},
     failure::Failure,
-    file_operations::{FileReader, FileWatch, FileWriter, Files},
+    file_operations::{FileReader, FileWatch, FileWriter, Files, SftpInput},
     files::{Download, Upload},
     lifecycle::{StartOptions, StopOptions},
     logs::{LogOptions, Logs},

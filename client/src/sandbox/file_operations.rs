@@ -42,6 +42,9 @@ pub struct FileWriter(FileCall);
 /// A watch of changes in a directory. Dropping it ends the watch.
 pub struct FileWatch(FileCall);
 
+/// The input of an SFTP server. Failures are reported by its output.
+pub struct SftpInput(tokio::sync::mpsc::Sender<v1::FileRequest>);
+
 /// The RPC of one file operation.
 struct FileCall {
     stream: Box<BidiStream<v1::FileRequest, v1::FileResponse>>,
@@ -213,6 +216,14 @@ impl Files {
         Ok(FileWatch(call))
     }
 
+    /// Starts an SFTP server in a running container, and returns its input and output. Relative
+    /// paths start at `directory`.
+    pub async fn sftp(&self, directory: &str) -> Result<(SftpInput, FileReader), Error> {
+        let mut call = self.call(self.start(Operation::Sftp, directory)).await?;
+        let input = SftpInput(call.stream.requests.clone());
+        Ok((input, FileReader { info: call.info().await?, call }))
+    }
+
     fn start(&self, operation: Operation, path: &str) -> FileStart {
         FileStart {
             target: Some(self.sandbox.target()),
@@ -223,7 +234,7 @@ impl Files {
     }
 
     async fn call(&self, start: FileStart) -> Result<FileCall, Error> {
-        let is_write = start.operation() == Operation::Write;
+        let is_write = matches!(start.operation(), Operation::Write | Operation::Sftp);
         let usage = if is_write { Usage::Sending } else { Usage::Receiving };
         let first = v1::FileRequest { body: Some(RequestBody::Start(start)) };
         let send = |connection, request| async move {
@@ -306,6 +317,21 @@ impl FileWriter {
     pub async fn finish(mut self) -> Result<v1::FileInfo, Error> {
         self.0.send(RequestBody::End(v1::CallEnd {})).await?;
         self.0.info().await
+    }
+}
+
+impl SftpInput {
+    /// Sends bytes of the protocol, waiting until the server can accept them.
+    pub async fn write(&self, mut bytes: Bytes) {
+        while !bytes.is_empty() {
+            let data = bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX));
+            let _ = self.0.send(v1::FileRequest { body: Some(RequestBody::Data(data)) }).await;
+        }
+    }
+
+    /// Makes the server exit once it has responded to the earlier requests.
+    pub async fn close(&self) {
+        let _ = self.0.send(v1::FileRequest { body: Some(RequestBody::End(v1::CallEnd {})) }).await;
     }
 }
 

@@ -9,6 +9,7 @@ mod info;
 mod messages;
 mod mounts;
 mod operations;
+mod sftp;
 mod users;
 mod watch;
 mod write;
@@ -57,6 +58,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
         Operation::List => return operations::list(&path, start, &users, out),
         Operation::Remove => return operations::remove(&path, start.recursive),
         Operation::Watch => return watch::run(&path, start.recursive, &users, input, out),
+        Operation::Sftp => return sftp::serve(&path, &users, input, out),
         Operation::Stat => path,
         Operation::Write => write::file(&path, start, owner, input).map(|()| path)?,
         Operation::MakeDirectory => write::directory(&path, start.mode, owner).map(|()| path)?,
@@ -64,7 +66,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
             let destination = std::path::absolute(&start.destination)?;
             operations::rename(&path, &destination, owner).map(|()| destination)?
         }
-        Operation::Unspecified | Operation::Pack | Operation::Unpack | Operation::Sftp => {
+        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
             return Err(io::Error::other(
                 "not supported by this sandbox's version; restart the pod",
             ));
@@ -86,7 +88,8 @@ fn failure_prefix(start: &Start) -> String {
         Operation::Move => format!("cannot move {path:?} to {destination:?}"),
         Operation::Remove => format!("cannot remove {path:?}"),
         Operation::Watch => format!("cannot watch {path:?}"),
-        Operation::Unspecified | Operation::Pack | Operation::Unpack | Operation::Sftp => {
+        Operation::Sftp => format!("cannot serve SFTP in {path:?}"),
+        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
             "unknown file operation".to_owned()
         }
     }

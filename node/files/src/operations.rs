@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The maximum file data in one response.
-const DATA_BYTES_MAX: u64 = 64 * 1024;
+pub(crate) const DATA_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum number of entries in one listing or recursive watch.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
 

@@ -26,6 +26,7 @@ const MONITOR_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 static OPERATIONS: Slots = Slots::new("file operations", FILE_OPERATIONS_PER_POD_MAX);
 static WATCHES: Slots = Slots::new("watches", FILE_OPERATIONS_PER_POD_MAX);
+static SFTP_SESSIONS: Slots = Slots::new("SFTP sessions", FILE_OPERATIONS_PER_POD_MAX);
 
 /// Serves `/files/UID`.
 pub(super) async fn serve(incoming: Incoming, context: &StreamContext) {
@@ -51,11 +52,11 @@ async fn run(
 ) -> Result<(), SandboxFailure> {
     let start =
         FileStart::decode(request.clone()).map_err(|error| failure(SANDBOX_ERROR, error))?;
-    let is_watch = start.operation() == Operation::Watch;
-    let _slot = if is_watch {
-        WATCHES.try_acquire(&call.uid)
-    } else {
-        OPERATIONS.acquire(&call.uid).await
+    let is_long_lived = matches!(start.operation(), Operation::Watch | Operation::Sftp);
+    let _slot = match start.operation() {
+        Operation::Watch => WATCHES.try_acquire(&call.uid),
+        Operation::Sftp => SFTP_SESSIONS.try_acquire(&call.uid),
+        _ => OPERATIONS.acquire(&call.uid).await,
     }?;
     let _busy = call.wake().await?;
     let access = call.files(start.target.as_ref()).await?;
@@ -70,10 +71,10 @@ async fn run(
             {}
         };
         // Ignore copy errors, because a guest that stops reading sends its own error. End a watch
-        // when the sandbox exits, or it would keep the sandbox's mounts alive.
+        // or SFTP when the sandbox exits, or it would keep the sandbox's mounts alive.
         tokio::select! {
             () = copying => {}
-            () = wait_for_exit(sandbox), if is_watch => {}
+            () = wait_for_exit(sandbox), if is_long_lived => {}
         }
         let _ = to_guest.shutdown().await;
         pending().await
