@@ -31,6 +31,7 @@ mod schema;
 mod secret;
 pub(crate) mod serve;
 mod snapshot;
+pub(crate) mod ssh;
 mod token;
 pub(crate) mod ui;
 pub(crate) mod url;
@@ -212,6 +213,8 @@ pub enum Command {
     Logs(Logs),
     /// Run a command in a running pod, and exit with its exit code
     Exec(Exec),
+    /// Connect to a pod with SSH, or set up ssh, scp, rsync, git and editors to reach pods
+    Ssh(ssh::Ssh),
     /// Run and manage commands in a pod that outlive the connection
     #[command(name = "command", subcommand)]
     Commands(command::Commands),

@@ -69,6 +69,7 @@ mod serve;
 mod set;
 mod signals;
 mod snapshot;
+mod ssh;
 mod stop;
 mod taint;
 mod target;
@@ -103,6 +104,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
                 | Command::Verify(_)
                 | Command::Lock(_)
                 | Command::Mcp(_)
+                | Command::Ssh(_)
         )
     {
         return Box::pin(dispatch(cli)).await;
@@ -219,6 +221,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Serve(args) => Box::pin(serve::run(args, &Session::open(global)?)).await,
         Command::Ui(args) => Box::pin(ui::run(&args, &Session::open(global)?)).await,
         Command::Url(args) => url::run(&args, &Session::open(global)?).await,
+        Command::Ssh(args) => Box::pin(ssh::run(args, global)).await,
         Command::Mcp(args) => Box::pin(mcp::run(&args, &Session::open(global)?)).await,
         Command::Lock(args) => lock::run(args, &Session::open(global)?).await,
         Command::LockGuard(args) => lock::guard::run(args).await,

@@ -27,7 +27,7 @@ const GROUPS: [(&str, &str); 7] = [
         "apply create get describe edit patch replace delete label annotate diff wait watch txn",
     ),
     ("Workloads", "rollout scale autoscale expose set"),
-    ("Debugging", "logs exec command attach file cp port-forward url events top why"),
+    ("Debugging", "logs exec ssh command attach file cp port-forward url events top why"),
     ("Nodes and control plane", "node cordon uncordon drain taint bench verify"),
     ("Security", "auth token secret certs policy audit"),
 ];
@@ -41,6 +41,9 @@ impl Cli {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
+        if let Some(cli) = super::ssh::parse_config_flag(args.clone()) {
+            return Ok(cli);
+        }
         // In `run`, `-h` takes a host name. Without a value, treat it as a request for help, as in
         // every other command.
         if error.kind() == ErrorKind::InvalidValue

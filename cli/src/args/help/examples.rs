@@ -56,6 +56,14 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("kill", &[("Make a server reload its configuration", "-s HUP web")]),
     ("rm", &[("Remove a pod even if it is running", "-f web")]),
     (
+        "ssh",
+        &[
+            ("Open a shell", "web"),
+            ("Forward a port", "web -N -L 8080:localhost:80"),
+            ("Print the block for ~/.ssh/config", "--config"),
+        ],
+    ),
+    (
         "mcp",
         &[("Serve sandboxes that reach only PyPI", "--egress pypi.org,files.pythonhosted.org")],
     ),

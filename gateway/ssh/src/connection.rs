@@ -1,0 +1,151 @@
+//! Accepts the channels and requests of a connection. Each channel has its own task, so that a slow
+//! one does not block the others.
+
+use std::collections::HashMap;
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::Sandbox;
+use russh::{
+    Channel, ChannelId, ChannelOpenFailure, Pty,
+    server::{Auth, ChannelOpenHandle, Handler, Msg, Session},
+};
+use tokio::task::AbortHandle;
+
+use crate::{Error, account::Account, forward, session};
+
+pub(crate) struct Connection {
+    sandbox: Sandbox,
+    warn: fn(&str),
+    account: Account,
+    tasks: Tasks,
+    sessions: HashMap<ChannelId, AbortHandle>,
+}
+
+impl Connection {
+    pub(crate) fn new(sandbox: Sandbox, warn: fn(&str)) -> Self {
+        Self {
+            sandbox,
+            warn,
+            account: Account::default(),
+            tasks: Tasks::new(),
+            sessions: HashMap::new(),
+        }
+    }
+}
+
+impl Handler for Connection {
+    type Error = Error;
+
+    async fn auth_none(&mut self, user: &str) -> Result<Auth, Error> {
+        self.account = Box::pin(Account::look_up(&self.sandbox, user)).await?;
+        Ok(Auth::Accept)
+    }
+
+    async fn channel_open_session(
+        &mut self,
+        channel: Channel<Msg>,
+        reply: ChannelOpenHandle,
+        _: &mut Session,
+    ) -> Result<(), Error> {
+        reply.accept().await;
+        let id = channel.id();
+        let serving = session::serve(self.sandbox.clone(), self.account.clone(), channel);
+        self.sessions.retain(|_, task| !task.is_finished());
+        self.sessions.insert(id, self.tasks.spawn("ssh session", OnExit::Log, serving));
+        Ok(())
+    }
+
+    async fn channel_close(&mut self, id: ChannelId, _: &mut Session) -> Result<(), Error> {
+        // The task may be blocked on a command that does not read its input.
+        if let Some(task) = self.sessions.remove(&id) {
+            task.abort();
+        }
+        Ok(())
+    }
+
+    async fn channel_open_direct_tcpip(
+        &mut self,
+        channel: Channel<Msg>,
+        host: &str,
+        port: u32,
+        _: &str,
+        _: u32,
+        reply: ChannelOpenHandle,
+        _: &mut Session,
+    ) -> Result<(), Error> {
+        let (sandbox, host, warn) = (self.sandbox.clone(), host.to_owned(), self.warn);
+        self.tasks.spawn("ssh port forwarding", OnExit::Log, async move {
+            match Box::pin(forward::connect(&sandbox, &host, port)).await {
+                Ok(stream) => {
+                    reply.accept().await;
+                    forward::relay(channel, stream).await;
+                }
+                Err(reason) => {
+                    warn(&format!("cannot forward to {host}:{port}: {reason}"));
+                    reply.reject(ChannelOpenFailure::ConnectFailed).await;
+                }
+            }
+        });
+        Ok(())
+    }
+
+    async fn pty_request(
+        &mut self,
+        id: ChannelId,
+        _: &str,
+        _: u32,
+        _: u32,
+        _: u32,
+        _: u32,
+        _: &[(Pty, u32)],
+        ssh: &mut Session,
+    ) -> Result<(), Error> {
+        Ok(ssh.channel_success(id)?)
+    }
+
+    async fn env_request(
+        &mut self,
+        id: ChannelId,
+        _: &str,
+        _: &str,
+        ssh: &mut Session,
+    ) -> Result<(), Error> {
+        Ok(ssh.channel_success(id)?)
+    }
+
+    async fn shell_request(&mut self, id: ChannelId, ssh: &mut Session) -> Result<(), Error> {
+        Ok(ssh.channel_success(id)?)
+    }
+
+    async fn exec_request(
+        &mut self,
+        id: ChannelId,
+        _: &[u8],
+        ssh: &mut Session,
+    ) -> Result<(), Error> {
+        Ok(ssh.channel_success(id)?)
+    }
+
+    async fn subsystem_request(
+        &mut self,
+        id: ChannelId,
+        name: &str,
+        ssh: &mut Session,
+    ) -> Result<(), Error> {
+        let replied =
+            if name == session::SFTP { ssh.channel_success(id) } else { ssh.channel_failure(id) };
+        Ok(replied?)
+    }
+
+    async fn x11_request(
+        &mut self,
+        id: ChannelId,
+        _: bool,
+        _: &str,
+        _: &str,
+        _: u32,
+        ssh: &mut Session,
+    ) -> Result<(), Error> {
+        Ok(ssh.channel_failure(id)?)
+    }
+}
