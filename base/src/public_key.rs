@@ -5,9 +5,8 @@ use x509_parser::{prelude::FromDer, public_key, x509::SubjectPublicKeyInfo};
 
 const P256: &str = "1.2.840.10045.3.1.7";
 const P384: &str = "1.3.132.0.34";
-const ED25519: &str = "1.3.101.112";
 
-/// An ECDSA (P-256, P-384), RSA (2048 to 8192 bits) or Ed25519 public key.
+/// An ECDSA (P-256, P-384) or RSA (2048 to 8192 bits) public key.
 #[derive(Debug, Clone)]
 pub struct PublicKey {
     algorithms: Vec<&'static dyn VerificationAlgorithm>,
@@ -26,7 +25,6 @@ impl PublicKey {
             (P384, _) => {
                 vec![&signature::ECDSA_P384_SHA256_ASN1, &signature::ECDSA_P384_SHA384_ASN1]
             }
-            (ED25519, _) => vec![&signature::ED25519],
             (_, Ok(public_key::PublicKey::RSA(key)))
                 if (2_048..=8_192).contains(&key.key_size()) =>
             {

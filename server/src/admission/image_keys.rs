@@ -74,10 +74,8 @@ impl AdmissionContext<'_> {
             let hint = format!("give 1 to {KEYS_MAX}, or remove the annotation");
             report.add(field, format!("has {} keys", keys.len()), hint);
         } else if let Some(index) = keys.iter().position(|key| parse(key).is_none()) {
-            let problem = format!(
-                "entry {} is not an ECDSA (P-256, P-384), RSA or Ed25519 public key",
-                index + 1
-            );
+            let problem =
+                format!("entry {} is not an ECDSA (P-256, P-384) or RSA public key", index + 1);
             report.add(field, problem, "use the contents of cosign.pub");
         }
     }
