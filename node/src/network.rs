@@ -7,10 +7,13 @@
 mod addresses;
 mod aliases;
 mod api_service;
+mod attempts;
+pub(crate) mod bandwidth;
 mod conntrack;
 pub mod directory;
 mod dns_answers;
 pub mod dns_server;
+mod egress_log;
 mod encryption;
 mod enforcement;
 mod firewall;
@@ -29,14 +32,16 @@ mod policies;
 mod pool;
 mod raw_netlink;
 mod reconciler;
-mod refusals;
 mod request;
 pub(crate) mod resolv_conf;
 mod rules;
 mod service_links;
 mod services;
 mod snapshot;
+mod tcp_probe;
+mod updates;
 mod upstream;
+mod verdict;
 mod warnings;
 mod wireguard;
 
@@ -189,14 +194,15 @@ impl Networks {
     }
 
     /// Returns the pod's existing network, or configures the next ready one as requested.
-    pub async fn claim(&self, uid: &Uid, request: NetworkRequest) -> io::Result<Network> {
+    pub async fn claim(&self, uid: &Uid, mut request: NetworkRequest) -> io::Result<Network> {
         self.0.lock().check_available()?;
         let assignment = self.0.lock().assignments.get(uid).cloned();
         let existing = self.0.find(uid).filter(|found| netns::exists(&found.namespace));
         if let (Some(assignment), Some(network)) = (assignment, existing) {
             // The agent that assigned the network may have died before these steps.
             self.isolate(uid, &assignment).await?;
-            self.0.set_link_group(&assignment)?;
+            self.0.limit_bandwidth(&assignment)?;
+            self.0.set_link_group(uid)?;
             return Ok(network);
         }
         let is_isolated = !request.only_for_dns && self.wait_for_rules(uid).await?;
@@ -207,12 +213,14 @@ impl Networks {
             empty => empty.insert(Pool::start(&self.0)?),
         };
         let created = pool.take(&self.0).await?;
+        self.0.set_desired_rules(uid, &mut request);
         let (group, is_new) = self.0.link_group_for(&request.policy);
         let needs_rules = is_new || !request.ports.is_empty();
         let names = hosts::Hosts::from_policy(&request.policy)
             .map(|hosts| hosts.names())
             .unwrap_or_default();
-        let assignment = Assignment { number: created.number, group, request, is_isolated };
+        let assignment =
+            Assignment { number: created.number, group, request, is_isolated, is_changing: false };
         let assign = async {
             self.0.assign(uid, &assignment, created)?;
             let torn_down = || io::Error::other("the pod networks were torn down during the claim");
@@ -236,7 +244,8 @@ impl Networks {
         // Pods that start together share one write of the policies.
         drop(guard);
         self.isolate(uid, &assignment).await.inspect_err(|_| self.release(uid))?;
-        self.0.set_link_group(&assignment)?;
+        self.0.limit_bandwidth(&assignment)?;
+        self.0.set_link_group(uid)?;
         self.0.lock().unchecked_hosts.extend(names.into_iter().map(|name| (uid.clone(), name)));
         Ok(network)
     }

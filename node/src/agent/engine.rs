@@ -333,6 +333,7 @@ impl Engine {
     fn handle_deleted(&mut self, uid: &Uid) {
         self.desired.remove(uid);
         self.deps.index.usage.update(uid, None);
+        self.deps.resources.set_desired(uid, None);
         match self.pods.get(uid).map(Pod::phase) {
             Some(Phase::Gone) => drop(self.pods.remove(uid)),
             Some(phase) if !phase.is_terminating() => self.apply(uid, Event::StopRequested),
@@ -354,6 +355,7 @@ impl Engine {
     }
 
     fn reconcile_pod(&mut self, uid: &Uid) {
+        self.deps.resources.set_desired(uid, self.desired.get(uid));
         self.deps.index.usage.update(uid, self.desired.get(uid).map(|pod| &**pod));
         if let Some(provider) = self.unsupported.get(uid) {
             let message = format!(

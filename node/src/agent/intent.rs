@@ -207,6 +207,11 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
     let Execution { id, container, restarts, failures_before } = execution;
     let entry = containers(spec).find(|(_, candidate)| candidate.name == container);
     let (role, container) = entry.unwrap_or((Role::Main, &default_container));
+    let has_own_link = !matches!(class(spec)?, SandboxClass::Process | SandboxClass::Remote)
+        && container::network(spec) != boss_sandbox::container::Network::Host;
+    if !has_own_link && crate::network::bandwidth::limit_of(spec).is_some() {
+        return Err(invalid("networkBandwidth cannot be limited on the host network or remotely"));
+    }
     let workload = match class(spec)? {
         SandboxClass::Process => Workload::Process,
         // All of these have a container's network, volumes and /etc files.

@@ -245,6 +245,7 @@ impl Registration {
 
     fn status(&self, claim: u64) -> v1::NodeStatus {
         let mut capacity = host::capacity(&self.state_dir, &self.cgroup_capacity);
+        capacity.network_bandwidth = network::bandwidth::CAPACITY.to_string();
         let mut providers = self.providers.reports();
         if let Some(gpus) =
             providers.iter().map(|provider| provider.devices.len()).max().filter(|count| *count > 0)

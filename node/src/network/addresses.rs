@@ -34,6 +34,18 @@ impl Addresses {
         Self { v4, v6: Ipv6Addr::new(a, b, c, d, e, f, g, h) }
     }
 
+    /// Returns both addresses of the pod that has this one.
+    pub(super) fn from_either(address: IpAddr) -> Self {
+        Self::from_v4(match address {
+            IpAddr::V4(v4) => v4,
+            IpAddr::V6(v6) => Ipv4Addr::from_bits(v6.to_bits() as u32),
+        })
+    }
+
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
+        address == self.v4 || address == self.v6
+    }
+
     /// The MAC address for these addresses. It is derived from them so that no ARP or neighbor
     /// discovery is needed.
     pub(super) fn mac(&self) -> [u8; 6] {

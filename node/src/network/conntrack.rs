@@ -1,6 +1,6 @@
 //! Deletes the conntrack entries of UDP flows that the rules would now route elsewhere. The kernel
 //! translates only the first datagram of a flow, and a client that keeps sending keeps the entry
-//! forever. Blocks.
+//! forever. Also marks the connections that a pod may no longer have. Blocks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,19 +11,27 @@ use std::{
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use super::raw_netlink::{self, attribute, request};
+use super::{
+    Addresses,
+    raw_netlink::{self, attribute, decode_address, encode_attribute, request},
+    rules::REVOKED_MARK,
+};
 
 /// Message and attribute types from linux/netfilter/nfnetlink_conntrack.h.
+const UPDATE: u16 = 0x0100;
 const GET: u16 = 0x0101;
 const DELETE: u16 = 0x0102;
 const ORIGINAL: u16 = 1;
 const REPLY: u16 = 2;
+const MARK: u16 = 8;
+const NESTED: u16 = 0x8000;
 const ADDRESSES: u16 = 1;
 const PORTS: u16 = 2;
 const PROTOCOL: u16 = 1;
 const SOURCE: FlowEnd = FlowEnd { v4: 1, v6: 3, port: 2 };
 const DESTINATION: FlowEnd = FlowEnd { v4: 2, v6: 4, port: 3 };
-const UDP: u8 = 17;
+pub(super) const TCP: u8 = 6;
+pub(super) const UDP: u8 = 17;
 /// The header before each message's attributes. In a request, zero means all address families.
 const FAMILY: [u8; 4] = [0; 4];
 
@@ -71,6 +79,67 @@ pub(super) fn remove_stale(previous: &Targets, current: &Targets) -> io::Result<
     Ok(())
 }
 
+/// A tracked connection. Its ports are 0 if the protocol has none.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Connection {
+    pub(super) protocol: u8,
+    pub(super) source: SocketAddr,
+    pub(super) original_destination: SocketAddr,
+    pub(super) translated_destination: SocketAddr,
+}
+
+/// Marks the connections that the pod has opened and may no longer have, and returns them. Those
+/// that are allowed again lose the mark.
+///
+/// Deleting an entry would not do: the peer's next packet could recreate it as an inbound connection.
+pub(super) fn revoke(
+    pod: Addresses,
+    is_allowed: impl Fn(&Connection) -> bool,
+) -> io::Result<Vec<Connection>> {
+    let socket = raw_netlink::connect(NETLINK_NETFILTER)?;
+    let mut revoked = Vec::new();
+    let mut updates = Vec::new();
+    request(&socket, (GET, NLM_F_DUMP), &FAMILY, |entry| {
+        let is_of_pod = |connection: &Connection| pod.contains(connection.source.ip());
+        let Some(connection) = Connection::parse(entry).filter(is_of_pod) else { return };
+        let is_revoked = !is_allowed(&connection);
+        revoked.extend(is_revoked.then_some(connection));
+        updates.extend(mark_request(entry, is_revoked));
+    })?;
+    for update in updates {
+        match request(&socket, (UPDATE, NLM_F_ACK), &update, |_| {}) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(revoked)
+}
+
+/// The request that sets or clears the mark of an entry, if it has to change.
+fn mark_request(entry: &[u8], is_revoked: bool) -> Option<Vec<u8>> {
+    let (family, attributes) = entry.split_at_checked(FAMILY.len())?;
+    let mark = REVOKED_MARK.to_be_bytes();
+    if is_revoked == (attribute(attributes, MARK) == Some(&mark[..])) {
+        return None;
+    }
+    let tuple = encode_attribute(ORIGINAL | NESTED, attribute(attributes, ORIGINAL)?);
+    let mark = if is_revoked { mark } else { [0; 4] };
+    Some([family.to_vec(), tuple, encode_attribute(MARK, &mark)].concat())
+}
+
+impl Connection {
+    fn parse(entry: &[u8]) -> Option<Self> {
+        let attributes = entry.get(FAMILY.len()..)?;
+        let original = attribute(attributes, ORIGINAL)?;
+        Some(Self {
+            protocol: *attribute(attribute(original, PORTS)?, PROTOCOL)?.first()?,
+            source: SOURCE.read(original)?,
+            original_destination: DESTINATION.read(original)?,
+            translated_destination: SOURCE.read(attribute(attributes, REPLY)?)?,
+        })
+    }
+}
+
 /// The destinations whose targets have changed, with their current targets.
 fn changes(previous: &Targets, current: &Targets) -> Targets {
     let changed = previous
@@ -85,13 +154,9 @@ fn changes(previous: &Targets, current: &Targets) -> Targets {
 impl Flow {
     /// Parses a conntrack entry; `None` for protocols other than UDP.
     fn parse(entry: &[u8]) -> Option<Self> {
-        let attributes = entry.get(FAMILY.len()..)?;
-        let original = attribute(attributes, ORIGINAL)?;
-        if attribute(attribute(original, PORTS)?, PROTOCOL)? != [UDP] {
-            return None;
-        }
-        let translated_destination = SOURCE.read(attribute(attributes, REPLY)?)?;
-        Some(Self { original_destination: DESTINATION.read(original)?, translated_destination })
+        let Connection { protocol, original_destination, translated_destination, .. } =
+            Connection::parse(entry)?;
+        (protocol == UDP).then_some(Self { original_destination, translated_destination })
     }
 
     fn is_stale(&self, changed: &Targets, is_local: impl Fn(IpAddr) -> bool) -> bool {
@@ -106,11 +171,9 @@ impl Flow {
 impl FlowEnd {
     fn read(&self, tuple: &[u8]) -> Option<SocketAddr> {
         let addresses = attribute(tuple, ADDRESSES)?;
-        let address = match attribute(addresses, self.v4) {
-            Some(v4) => IpAddr::from(<[u8; 4]>::try_from(v4).ok()?),
-            None => IpAddr::from(<[u8; 16]>::try_from(attribute(addresses, self.v6)?).ok()?),
-        };
-        let port = attribute(attribute(tuple, PORTS)?, self.port)?;
+        let address = attribute(addresses, self.v4).or_else(|| attribute(addresses, self.v6));
+        let address = decode_address(address?)?;
+        let port = attribute(attribute(tuple, PORTS)?, self.port).unwrap_or(&[0; 2]);
         Some(SocketAddr::new(address, u16::from_be_bytes(port.try_into().ok()?)))
     }
 }

@@ -29,6 +29,7 @@ use super::{
     aliases::{self, Aliases},
     directory::{self, Reader, Resolution},
     dns_answers::{self, DnsAnswers},
+    egress_log,
     hosts::{Hosts, Lookup},
     loopback::Forwards,
     resolv_conf::ResolvConf,
@@ -216,7 +217,8 @@ impl Limit {
 
 /// The state of a pod with an egress list.
 struct Pod {
-    uid: String,
+    /// The rules under which the answers were given.
+    hosts: Hosts,
     answers: Mutex<DnsAnswers>,
     updates: Semaphore,
 }
@@ -256,12 +258,14 @@ impl Resolver {
             return Some(response);
         }
         match services.resolve(query, is_tcp) {
-            Resolution::Response(response) => Some(self.allow_service(response, client).await),
+            Resolution::Response(response) => self.allow_service(query, response, client).await,
             Resolution::Forward => self.forward(query, client, transport).await,
             Resolution::Alias(name) => {
                 let rewritten = directory::with_name(query, &name)?;
                 let response = match services.resolve(&rewritten, is_tcp) {
-                    Resolution::Response(local) => self.allow_service(local, client).await,
+                    Resolution::Response(local) => {
+                        self.allow_service(&rewritten, local, client).await?
+                    }
                     Resolution::Forward => self.forward(&rewritten, client, transport).await?,
                     // Chains of aliases are not followed.
                     Resolution::Alias(_) => return None,
@@ -274,60 +278,77 @@ impl Resolver {
     /// Forwards a query to the host's resolvers, if the pod's egress list allows it.
     async fn forward(&self, query: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
         let host = ResolvConf::from_host();
-        let Some(hosts) = Hosts::read(&self.dir, client).ok()? else {
-            return upstream::forward(&host, query, transport).await;
+        let allowed = match Hosts::read(&self.dir, client).ok()? {
+            Some(hosts) => self
+                .pod(client, &hosts)
+                .with_lookup(&host.domains, |lookup| hosts.query_for_upstream(query, lookup)),
+            None => Some(query.into()),
         };
-        let pod = self.pod(client, &hosts);
-        let allowed =
-            pod.with_lookup(&host.domains, |lookup| hosts.query_for_upstream(query, lookup));
-        let Some(allowed) = allowed else {
-            // Return NXDOMAIN, because resolvers do not try the next search domain after other
-            // errors.
-            return directory::error_response(query, RCODE::NameError);
-        };
-        let response = upstream::forward(&host, &allowed, transport).await?;
-        Some(self.allow(response, client, &hosts, &host.domains).await)
+        let Some(allowed) = allowed else { return self.refuse(query, client) };
+        let mut response = upstream::forward(&host, &allowed, transport).await?;
+        // Log first and read the rules again: a concurrent change then either finds this answer in
+        // the log, or is seen here.
+        egress_log::log_query(&self.dir, client, &response, true);
+        if let Some(hosts) = Hosts::read(&self.dir, client).ok()? {
+            self.allow(&mut response, client, &hosts, &host.domains).await;
+        }
+        Some(response)
+    }
+
+    fn refuse(&self, query: &[u8], client: IpAddr) -> Option<Vec<u8>> {
+        egress_log::log_query(&self.dir, client, query, false);
+        // Return NXDOMAIN, because resolvers do not try the next search domain after other errors.
+        directory::error_response(query, RCODE::NameError)
     }
 
     /// Allows a pod to connect to the Service in a DNS answer, if its egress list contains both
     /// `no-cluster` and that Service.
-    async fn allow_service(&self, answer: Vec<u8>, client: IpAddr) -> Vec<u8> {
-        match Hosts::read(&self.dir, client) {
-            Ok(Some(hosts)) if !hosts.cluster_domains.is_empty() => {
-                self.allow(answer, client, &hosts, &hosts.cluster_domains).await
-            }
-            _ => answer,
-        }
-    }
-
-    /// Allows the addresses in an answer for a listed host, and returns the answer for the pod.
-    async fn allow(
+    async fn allow_service(
         &self,
+        query: &[u8],
         mut answer: Vec<u8>,
         client: IpAddr,
-        hosts: &Hosts,
-        domains: &[String],
-    ) -> Vec<u8> {
-        let pod = self.pod(client, hosts);
-        if let Some(allowed) =
-            pod.with_lookup(domains, |lookup| hosts.allow_resolved(&answer, lookup))
-        {
-            dns_answers::cap_ttls(&mut answer);
-            let _permit = pod.updates.acquire().await;
-            // If this fails, the addresses stay blocked, which is the safe outcome.
-            let _ = hosts.allow(&self.table, client, allowed).await;
+    ) -> Option<Vec<u8>> {
+        // Resolvers try every name in the cluster's search domains first, which would fill the log.
+        if simple_dns::header_buffer::answers(&answer).unwrap_or(0) == 0 {
+            return Some(answer);
         }
-        answer
+        let hosts = Hosts::read(&self.dir, client).ok().flatten();
+        if hosts.as_ref().is_some_and(|hosts| hosts.denies_question(query, &hosts.cluster_domains))
+        {
+            return self.refuse(query, client);
+        }
+        egress_log::log_query(&self.dir, client, &answer, true);
+        if let Some(hosts) = hosts.filter(|hosts| !hosts.cluster_domains.is_empty()) {
+            self.allow(&mut answer, client, &hosts, &hosts.cluster_domains).await;
+        }
+        Some(answer)
     }
 
-    /// Returns the state of the pod, which inherits nothing from an earlier one with its address.
+    /// Allows the addresses in an answer for a listed host, and lowers its TTLs. If this fails, the
+    /// addresses stay blocked, which is the safe outcome.
+    async fn allow(&self, answer: &mut [u8], client: IpAddr, hosts: &Hosts, domains: &[String]) {
+        let queue = self.pod(client, hosts);
+        let _permit = queue.updates.acquire().await;
+        let Ok((hosts, _lock)) = Hosts::read_locked(&self.dir, client) else { return };
+        let pod = self.pod(client, &hosts);
+        if let Some(allowed) =
+            pod.with_lookup(domains, |lookup| hosts.allow_resolved(answer, lookup))
+        {
+            dns_answers::cap_ttls(answer);
+            let _ = hosts.allow(&self.table, client, allowed).await;
+        }
+    }
+
+    /// Returns the state of the pod, which inherits nothing from earlier rules, or from an earlier
+    /// pod with its address.
     fn pod(&self, address: IpAddr, hosts: &Hosts) -> Arc<Pod> {
         let mut pods = lock(&self.pods);
-        if let Some(pod) = pods.get(&address).filter(|pod| pod.uid == hosts.uid) {
+        if let Some(pod) = pods.get(&address).filter(|pod| pod.hosts == *hosts) {
             return Arc::clone(pod);
         }
         let updates = Semaphore::new(UPDATES_PER_POD_MAX);
-        let pod = Arc::new(Pod { uid: hosts.uid.clone(), answers: Mutex::default(), updates });
+        let pod = Arc::new(Pod { hosts: hosts.clone(), answers: Mutex::default(), updates });
         pods.insert(address, Arc::clone(&pod));
         pod
     }

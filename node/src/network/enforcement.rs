@@ -32,13 +32,19 @@ pub(super) struct Applied {
 impl NetworkManager {
     /// Installs the rules for pods, if pod networks are in use.
     pub(super) fn enforce(&self) -> io::Result<()> {
+        self.enforce_with("")
+    }
+
+    /// Installs the rules, and changes set elements with `commands` in the same transaction.
+    pub(super) fn enforce_with(&self, commands: &str) -> io::Result<()> {
         // Serialize the updates, so that the last one sees all earlier changes.
         let mut applied = self.lock_applied();
         let Some(rules) = self.rules() else { return Ok(()) };
         self.enforce_encryption(&mut applied.encryption, rules.range, &rules.others)?;
         let name = self.name();
-        let written =
-            applied.rules.ensure(&name, rules.text(), || hosts::restore_commands(&name))?;
+        let written = applied
+            .rules
+            .ensure_with(&name, rules.text(), commands, || hosts::restore_commands(&name))?;
         if written != WriteOutcome::Unchanged {
             redirect_flows(&mut applied.host_port_udp, rules.udp_targets(), written);
             let servers = serde_json::to_vec(&Servers { api: rules.api, peers: rules.peers })?;

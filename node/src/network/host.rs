@@ -139,19 +139,6 @@ pub(super) fn nft_list(args: &[&str]) -> io::Result<Value> {
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
 }
 
-/// The elements of the listed sets whose names start with `name_prefix`, each split into its parts.
-/// Includes only elements with a timeout.
-pub(super) fn timed_set_elements<'a>(
-    listing: &'a Value,
-    name_prefix: &'a str,
-) -> impl Iterator<Item = &'a [Value]> {
-    let all_sets = listing["nftables"].as_array().into_iter().flatten().map(|part| &part["set"]);
-    let matching = all_sets
-        .filter(move |set| set["name"].as_str().is_some_and(|name| name.starts_with(name_prefix)));
-    let elements = matching.filter_map(|set| set["elem"].as_array()).flatten();
-    elements.filter_map(|element| Some(&element["elem"]["val"]["concat"].as_array()?[..]))
-}
-
 /// Checks that no program on this host is using the port.
 pub(super) fn check_port_free(port: &Port) -> io::Result<()> {
     let address = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());

@@ -6,8 +6,10 @@
 use std::{
     borrow::Cow,
     collections::BTreeSet,
-    fs, io,
+    fs::{self, File, TryLockError},
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    os::unix::fs::MetadataExt,
     path::Path,
     process::Stdio,
     time::Duration,
@@ -15,7 +17,6 @@ use std::{
 
 use boss_proto::{egress::Entry, ids::Uid};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use simple_dns::{
     Name, Packet, PacketFlag,
     rdata::{OPT, RData},
@@ -26,7 +27,7 @@ use super::{
     addresses::Addresses,
     directory::DOMAIN,
     dns_answers::{Destination, DnsAnswers},
-    host,
+    host, nftables,
     request::Policy,
     rules,
 };
@@ -41,6 +42,9 @@ pub(super) struct Hosts {
     v6: Option<Ipv6Addr>,
     /// The names, each with a port or `None` for all ports.
     names: Vec<(String, Option<u16>)>,
+    /// The names that the pod may not resolve.
+    #[serde(default)]
+    denied: Vec<String>,
     /// Whether the pod may resolve only these names.
     #[serde(default)]
     is_exclusive: bool,
@@ -67,6 +71,7 @@ impl Hosts {
     pub(super) const NONE: Self = Self {
         v6: None,
         names: Vec::new(),
+        denied: Vec::new(),
         is_exclusive: true,
         uid: String::new(),
         cluster_domains: Vec::new(),
@@ -83,13 +88,15 @@ impl Hosts {
             _ => None,
         };
         let names: Vec<_> = targets.into_iter().filter_map(name).collect();
+        let denied: Vec<_> =
+            policy.denied().into_iter().filter_map(name).map(|(name, _)| name).collect();
         let cluster_domains = if policy.excludes_cluster() {
             vec![format!("{}.{DOMAIN}", policy.namespace), DOMAIN.to_owned()]
         } else {
             Vec::new()
         };
-        let is_needed = is_exclusive || !names.is_empty();
-        is_needed.then_some(Self { names, is_exclusive, cluster_domains, ..Self::NONE })
+        let is_needed = is_exclusive || !names.is_empty() || !denied.is_empty();
+        is_needed.then_some(Self { names, denied, is_exclusive, cluster_domains, ..Self::NONE })
     }
 
     /// Reads the rules of the pod with this address.
@@ -98,6 +105,44 @@ impl Hosts {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             text => Ok(Some(serde_json::from_slice(&text?)?)),
         }
+    }
+
+    /// Like [`Hosts::read`], and locks the file. The agent waits for the lock when it replaces the
+    /// rules, so that nothing is allowed by the old ones afterwards.
+    pub(super) fn read_locked(dir: &Path, pod: IpAddr) -> io::Result<(Self, File)> {
+        loop {
+            let file = File::open(dir.join(DIRECTORY).join(pod.to_string()))?;
+            match file.try_lock_shared() {
+                Ok(()) if file.metadata()?.nlink() > 0 => {
+                    return Ok((serde_json::from_str(&io::read_to_string(&file)?)?, file));
+                }
+                Err(TryLockError::Error(error)) => return Err(error),
+                // The file has just been replaced.
+                Ok(()) | Err(TryLockError::WouldBlock) => {}
+            }
+        }
+    }
+
+    /// Whether these rules allow every listed name that `earlier` allowed.
+    pub(super) fn includes(&self, earlier: &Self) -> bool {
+        let names = BTreeSet::from_iter(&self.names);
+        self.denied == earlier.denied && earlier.names.iter().all(|name| names.contains(name))
+    }
+
+    pub(super) fn denies(&self, name: &str, domains: &[String]) -> bool {
+        self.denied.iter().any(|pattern| is_match(pattern, name, domains))
+    }
+
+    /// Whether the deny list has the name that a DNS message asks for.
+    pub(super) fn denies_question(&self, message: &[u8], domains: &[String]) -> bool {
+        let name = || queried_name(&Packet::parse(message).ok()?);
+        !self.denied.is_empty() && name().is_none_or(|name| self.denies(&name, domains))
+    }
+
+    /// The ports of the entries that match the name.
+    pub(super) fn listed_ports(&self, name: &str, domains: &[String]) -> BTreeSet<Option<u16>> {
+        let listed = self.names.iter().filter(|(pattern, _)| is_match(pattern, name, domains));
+        listed.map(|(_, port)| *port).collect()
     }
 
     /// The names, without their ports.
@@ -116,6 +161,9 @@ impl Hosts {
         query: &'q [u8],
         lookup: &Lookup<'_>,
     ) -> Option<Cow<'q, [u8]>> {
+        if self.denies_question(query, lookup.domains) {
+            return None;
+        }
         if !self.is_exclusive {
             return Some(query.into());
         }
@@ -134,21 +182,13 @@ impl Hosts {
         sanitized.build_bytes_vec().ok().map(Cow::from)
     }
 
-    /// The ports of the entries that match the packet's question. The pod's resolver may have
-    /// appended one of the host's search domains.
+    /// The ports of the entries that match the packet's question.
     fn ports(&self, packet: &Packet<'_>, lookup: &Lookup<'_>) -> BTreeSet<Option<u16>> {
-        let queried_name = packet.questions.first().and_then(|question| normalize(&question.qname));
-        let Some(queried_name) = queried_name else { return BTreeSet::new() };
-        let is_match = |name: &str| match name.strip_prefix('*') {
-            Some(suffix) => queried_name.ends_with(suffix),
-            None => queried_name.strip_prefix(name).is_some_and(|rest| {
-                let is_search_domain =
-                    |domain| lookup.domains.iter().any(|search_domain| search_domain == domain);
-                rest.is_empty() || rest.strip_prefix('.').is_some_and(is_search_domain)
-            }),
-        };
-        let listed = self.names.iter().filter(|(name, _)| is_match(name)).map(|(_, port)| *port);
-        listed.chain(lookup.answers.alias_ports(&queried_name, lookup.now)).collect()
+        let name = queried_name(packet).filter(|name| !self.denies(name, lookup.domains));
+        let Some(name) = name else { return BTreeSet::new() };
+        let mut ports = self.listed_ports(&name, lookup.domains);
+        ports.extend(lookup.answers.alias_ports(&name, lookup.now));
+        ports
     }
 
     /// Records an answer, and returns the destinations that it allows. Returns `None` if it is not
@@ -163,17 +203,12 @@ impl Hosts {
         let mut allowed = BTreeSet::new();
         for record in &packet.answers {
             for port in ports.iter().copied() {
-                let address: IpAddr = match &record.rdata {
-                    RData::A(record) => Ipv4Addr::from(record.address).into(),
-                    RData::AAAA(record) => Ipv6Addr::from(record.address).into(),
-                    RData::CNAME(target) => {
-                        if let Some(target) = normalize(&target.0) {
-                            lookup.answers.add_alias(target, port, lookup.now);
-                        }
-                        continue;
-                    }
-                    _ => continue,
-                };
+                if let RData::CNAME(target) = &record.rdata
+                    && let Some(target) = normalize(&target.0)
+                {
+                    lookup.answers.add_alias(target, port, lookup.now);
+                }
+                let Some(address) = address_of(&record.rdata) else { continue };
                 if lookup.answers.add_destination((address, port), lookup.now) {
                     allowed.insert((address, port));
                 }
@@ -204,6 +239,30 @@ impl Hosts {
             input.write_all(text.as_bytes()).await?;
         }
         nft.wait().await.map(drop)
+    }
+}
+
+/// Whether a name matches an entry. The pod's resolver may have appended a search domain.
+fn is_match(pattern: &str, name: &str, domains: &[String]) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(suffix) => name.ends_with(suffix),
+        None => name.strip_prefix(pattern).is_some_and(|rest| {
+            let is_search_domain = |domain: &str| domains.iter().any(|known| known == domain);
+            rest.is_empty() || rest.strip_prefix('.').is_some_and(is_search_domain)
+        }),
+    }
+}
+
+pub(super) fn queried_name(packet: &Packet<'_>) -> Option<String> {
+    normalize(&packet.questions.first()?.qname)
+}
+
+/// The address in an A or AAAA record.
+pub(super) fn address_of(data: &RData<'_>) -> Option<IpAddr> {
+    match data {
+        RData::A(record) => Some(Ipv4Addr::from(record.address).into()),
+        RData::AAAA(record) => Some(Ipv6Addr::from(record.address).into()),
+        _ => None,
     }
 }
 
@@ -241,14 +300,14 @@ pub(super) fn restore_commands(table: &str) -> String {
 }
 
 /// Lists the allowed connections, each as the pod, the address and the port.
-fn list_allowed(table: &str) -> io::Result<Vec<(IpAddr, IpAddr, Option<u16>)>> {
-    let listing = host::nft_list(&["table", "inet", table])?;
-    let read = |parts: &[Value]| {
-        let address = |index: usize| parts.get(index)?.as_str()?.parse::<IpAddr>().ok();
-        let port = parts.get(2).and_then(|port| port.as_u64()?.try_into().ok());
-        Some((address(0)?, address(1)?, port))
+pub(super) fn list_allowed(table: &str) -> io::Result<Vec<(IpAddr, IpAddr, Option<u16>)>> {
+    let mut elements = nftables::elements(table, "named")?;
+    elements.extend(nftables::elements(table, "named_ports")?);
+    let read = |element: nftables::Element| {
+        let port = element.rest.first_chunk().copied().map(u16::from_be_bytes);
+        (element.source, element.destination, port)
     };
-    Ok(host::timed_set_elements(&listing, "named_").filter_map(read).collect())
+    Ok(elements.into_iter().map(read).collect())
 }
 
 #[cfg(test)]

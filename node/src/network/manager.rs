@@ -12,7 +12,7 @@ use std::{
 use boss_base::proc_stat;
 use boss_proto::{
     ids::Uid,
-    v1::{NamespaceAddresses, Service},
+    v1::{NamespaceAddresses, Pod, Service},
 };
 use boss_sandbox::container::Port;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     Network, NetworkRequest, Peers, Policy, Problem, Problems, Range, Servers, Settings,
+    egress_log,
     encryption::{self, Encryption},
     enforcement::Applied,
     host, hosts,
@@ -72,6 +73,16 @@ pub(super) struct NetworkManager {
     pub(super) policies_changed: Notify,
     /// Held while a pod's file for the DNS process is written.
     hosts_file_lock: Mutex<()>,
+    /// Held while a link's group is set, so that an older group never replaces a newer one.
+    link_group_lock: Mutex<()>,
+    /// The pods that are bound to this node.
+    pub(super) desired: watch::Sender<BTreeMap<Uid, Arc<Pod>>>,
+    /// Notified when the egress rules of a pod may be out of date.
+    pub(super) rules_changed: Notify,
+    /// Held while a pod moves to another link group, and while link groups are repaired.
+    pub(super) regrouping: Mutex<()>,
+    /// The time up to which connections are in the egress logs, in Unix milliseconds.
+    pub(super) logged_until: Mutex<u64>,
 }
 
 /// The mutable state of the pod networks.
@@ -132,6 +143,9 @@ pub(super) struct Assignment {
     /// A network policy selected the pod when it got this network.
     #[serde(default)]
     pub(super) is_isolated: bool,
+    /// A change of the request has begun, and is not fully enforced yet.
+    #[serde(default)]
+    pub(super) is_changing: bool,
 }
 
 /// The settings chosen when the first network was created. They hold until the next reboot.
@@ -165,6 +179,11 @@ impl NetworkManager {
             policy_source: watch::Sender::default(),
             policies_changed: Notify::new(),
             hosts_file_lock: Mutex::default(),
+            link_group_lock: Mutex::default(),
+            desired: watch::Sender::default(),
+            rules_changed: Notify::new(),
+            regrouping: Mutex::default(),
+            logged_until: Mutex::default(),
         };
         let setup: Option<HostSetup> = read_json(&shared.dir.join(SETUP_FILE))?;
         let setup = setup.filter(|stored| stored.boot_id == proc_stat::boot_id());
@@ -326,12 +345,22 @@ impl NetworkManager {
         }
         self.status_changed.send_replace(());
         self.write(PODS_DIR, uid.as_str(), &serde_json::to_vec(assignment)?)?;
-        self.write_hosts(uid, assignment)
+        self.write_hosts(uid)
+    }
+
+    /// Replaces the assignment of a pod, unless it has released its network.
+    pub(super) fn reassign(&self, uid: &Uid, assignment: &Assignment) -> io::Result<()> {
+        let mut state = self.lock();
+        let Some(current) = state.assignments.get_mut(uid) else { return Ok(()) };
+        self.write(PODS_DIR, uid.as_str(), &serde_json::to_vec(assignment)?)?;
+        current.clone_from(assignment);
+        Ok(())
     }
 
     /// Writes the file that tells the DNS process which names the pod may resolve and connect to.
-    pub(super) fn write_hosts(&self, uid: &Uid, assignment: &Assignment) -> io::Result<()> {
+    pub(super) fn write_hosts(&self, uid: &Uid) -> io::Result<()> {
         let _guard = self.hosts_file_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(assignment) = self.lock().assignments.get(uid).cloned() else { return Ok(()) };
         let range = self.lock().setup.as_ref().map(|setup| setup.range);
         let Some(pod) = range.map(|range| range.pod(assignment.number)) else { return Ok(()) };
         let name = pod.v4.to_string();
@@ -340,13 +369,22 @@ impl NetworkManager {
         } else {
             Some(hosts::Hosts::NONE)
         };
+        let path = self.dir.join(hosts::DIRECTORY).join(&name);
+        let previous = fs::File::open(&path);
         match hosts {
             Some(hosts) => {
-                self.write(hosts::DIRECTORY, &name, &serde_json::to_vec(&hosts.for_pod(uid, pod))?)
+                self.write(
+                    hosts::DIRECTORY,
+                    &name,
+                    &serde_json::to_vec(&hosts.for_pod(uid, pod))?,
+                )?;
             }
             // Remove any file left by an earlier pod with this address.
-            None => remove_file(&self.dir.join(hosts::DIRECTORY).join(name)),
+            None => remove_file(&path)?,
         }
+        // Wait until the DNS process has finished allowing addresses by the previous file.
+        previous.iter().try_for_each(fs::File::lock)?;
+        egress_log::assign(&self.dir, uid, pod)
     }
 
     fn write(&self, directory: &str, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -400,7 +438,9 @@ impl NetworkManager {
     }
 
     /// Puts a pod's link into its group, which activates its rules.
-    pub(super) fn set_link_group(&self, assignment: &Assignment) -> io::Result<()> {
+    pub(super) fn set_link_group(&self, uid: &Uid) -> io::Result<()> {
+        let _guard = self.link_group_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(assignment) = self.lock().assignments.get(uid).cloned() else { return Ok(()) };
         let link = netns::link_name(&self.name(), assignment.number);
         Netlink::new()?.apply([netlink::set_group(&link, assignment.group)])
     }
@@ -462,7 +502,7 @@ impl NetworkManager {
     }
 }
 
-fn remove_file(path: &Path) -> io::Result<()> {
+pub(super) fn remove_file(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -24,7 +24,7 @@ use super::{
 
 const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 /// The name of the link inside the pod.
-const POD_LINK_NAME: &str = "eth0";
+pub(super) const POD_LINK_NAME: &str = "eth0";
 const LOOPBACK: u32 = 1;
 /// The next hop of the pod's IPv6 route. No link has this address; only its static neighbour entry
 /// is used.
@@ -112,6 +112,15 @@ fn enter_new(pin: &Path) -> io::Result<NetnsHandles> {
 fn enter(pin: &Path) -> io::Result<NetnsHandles> {
     let kind = Some(LinkNameSpaceType::Network);
     open_handles_in(|| Ok(move_into_link_name_space(File::open(pin)?.as_fd(), kind)?))
+}
+
+/// Runs `work` in the namespace that is pinned at this path.
+pub(super) fn run_in(pin: &Path, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let entered = open_handles_in(|| {
+        move_into_link_name_space(File::open(pin)?.as_fd(), Some(LinkNameSpaceType::Network))?;
+        work()
+    });
+    entered.map(drop)
 }
 
 /// Opens handles in the namespace that `enter` moves this thread into, and then returns to the

@@ -5,6 +5,7 @@
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     io,
+    net::IpAddr,
 };
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
@@ -12,7 +13,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use super::{
     host,
-    raw_netlink::{attribute, connect, request},
+    raw_netlink::{attribute, attributes, connect, decode_address, encode_attribute, request},
     rules,
 };
 
@@ -27,6 +28,9 @@ const GENERATION: u16 = 1;
 const TABLE: u16 = 1;
 const SET: u16 = 2;
 const ELEMENTS: u16 = 3;
+const ELEMENT_KEY: u16 = 1;
+const ELEMENT_EXPIRATION: u16 = 5;
+const DATA_VALUE: u16 = 1;
 /// The header before each message's attributes, for the family `inet`.
 const INET: [u8; 4] = [1, 0, 0, 0];
 
@@ -84,12 +88,30 @@ impl Table {
         text: String,
         restore: impl FnOnce() -> String,
     ) -> io::Result<WriteOutcome> {
+        self.ensure_with(name, text, "", restore)
+    }
+
+    /// Like [`Table::ensure`], and changes set elements with `commands` in the same transaction.
+    pub(super) fn ensure_with(
+        &mut self,
+        name: &str,
+        text: String,
+        commands: &str,
+        restore: impl FnOnce() -> String,
+    ) -> io::Result<WriteOutcome> {
         let initial_generation = generation()?;
         if self.verify(name, initial_generation)? && text == self.text {
+            if !commands.is_empty() {
+                host::load_ruleset(commands)?;
+            }
             return Ok(WriteOutcome::Unchanged);
         }
         let written = if self.state == TableState::Damaged {
-            host::load_ruleset(&format!("{}{text}{}", rules::removal_script(name), restore()))?;
+            host::load_ruleset(&format!(
+                "{}{text}{}{commands}",
+                rules::removal_script(name),
+                restore()
+            ))?;
             if !self.text.is_empty() {
                 tracing::warn!(
                     table = name,
@@ -99,7 +121,7 @@ impl Table {
             WriteOutcome::Recreated
         } else {
             self.state = TableState::Unverified;
-            host::load_ruleset(&text)?;
+            host::load_ruleset(&format!("{text}{commands}"))?;
             WriteOutcome::Updated
         };
         self.text = text;
@@ -137,14 +159,44 @@ pub(super) fn generation() -> io::Result<u32> {
     generation.ok_or_else(|| io::Error::other("the kernel did not report the nftables generation"))
 }
 
-/// Whether a set has elements. Much cheaper than running `nft list`.
-pub(super) fn has_elements(table: &str, set: &str) -> io::Result<bool> {
-    let query = [INET.to_vec(), text_attribute(TABLE, table), text_attribute(SET, set)].concat();
-    let mut has_any = false;
-    request(&connect(NETLINK_NETFILTER)?, (GET_ELEMENTS, NLM_F_DUMP), &query, |body| {
-        has_any |= field(body, ELEMENTS).is_some_and(|elements| !elements.is_empty());
-    })?;
-    Ok(has_any)
+/// An element of a set whose key starts with two addresses.
+pub(super) struct Element {
+    pub(super) source: IpAddr,
+    pub(super) destination: IpAddr,
+    /// The other parts of the key, each padded to 4 bytes.
+    pub(super) rest: Vec<u8>,
+    pub(super) expires_in_ms: u64,
+}
+
+impl Element {
+    fn parse(bytes: &[u8], address_bytes: usize) -> Option<Self> {
+        let key = attribute(attribute(bytes, ELEMENT_KEY)?, DATA_VALUE)?;
+        let (source, key) = key.split_at_checked(address_bytes)?;
+        let (destination, rest) = key.split_at_checked(address_bytes)?;
+        let expiration = attribute(bytes, ELEMENT_EXPIRATION)?;
+        Some(Self {
+            source: decode_address(source)?,
+            destination: decode_address(destination)?,
+            rest: rest.to_vec(),
+            expires_in_ms: u64::from_be_bytes(expiration.try_into().ok()?),
+        })
+    }
+}
+
+/// Reads the elements with a timeout of the sets `NAME_v4` and `NAME_v6`. Much cheaper than running
+/// `nft list`.
+pub(super) fn elements(table: &str, name: &str) -> io::Result<Vec<Element>> {
+    let socket = connect(NETLINK_NETFILTER)?;
+    let mut elements = Vec::new();
+    for (family, address_bytes) in [("v4", 4), ("v6", 16)] {
+        let set = text_attribute(SET, &format!("{name}_{family}"));
+        let query = [INET.to_vec(), text_attribute(TABLE, table), set].concat();
+        request(&socket, (GET_ELEMENTS, NLM_F_DUMP), &query, |body| {
+            let list = attributes(field(body, ELEMENTS).unwrap_or_default());
+            elements.extend(list.filter_map(|(_, bytes)| Element::parse(bytes, address_bytes)));
+        })?;
+    }
+    Ok(elements)
 }
 
 /// Hashes the table's flags, chains and rules. Anonymous sets cannot be changed, and the named ones
@@ -171,9 +223,5 @@ fn field(body: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
-    let length = 4 + text.len() + 1;
-    let mut bytes = [(length as u16).to_ne_bytes(), kind.to_ne_bytes()].concat();
-    bytes.extend(text.bytes());
-    bytes.resize(length.next_multiple_of(4), 0);
-    bytes
+    encode_attribute(kind, format!("{text}\0").as_bytes())
 }

@@ -161,7 +161,7 @@ impl Networks {
         if has_rules || assignment.is_isolated {
             self.run_blocking(NetworkManager::enforce_policies).await?;
             // Its rules may have changed since it got the network.
-            self.0.write_hosts(uid, assignment)?;
+            self.0.write_hosts(uid)?;
         }
         Ok(())
     }
@@ -193,10 +193,7 @@ impl NetworkManager {
             enforced.aliases = Some(aliases);
         }
         for uid in without_dns.symmetric_difference(&enforced.without_dns) {
-            let assignment = self.lock().assignments.get(uid).cloned();
-            assignment
-                .iter()
-                .try_for_each(|pod_assignment| self.write_hosts(uid, pod_assignment))?;
+            self.write_hosts(uid)?;
         }
         if file.is_empty() && path.exists() {
             fs::remove_file(path)?;

@@ -1,6 +1,6 @@
 //! Netlink requests whose replies are read attribute by attribute, for dumps of which only a few fields matter. Blocks.
 
-use std::io;
+use std::{io, net::IpAddr};
 
 use netlink_packet_core::{NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
 use netlink_sys::{Socket, SocketAddr};
@@ -19,16 +19,34 @@ pub(super) fn connect(protocol: isize) -> io::Result<Socket> {
 }
 
 /// The value of the first attribute of this type.
-pub(super) fn attribute(mut bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
+pub(super) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
+    attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
+}
+
+/// The type and value of each attribute.
+pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
         let [a, b, c, d] = *bytes.first_chunk()?;
         let length = usize::from(u16::from_ne_bytes([a, b]));
         let value = bytes.get(4..length)?;
-        if u16::from_ne_bytes([c, d]) & TYPE_MASK == kind {
-            return Some(value);
-        }
-        bytes = bytes.get(length.next_multiple_of(4)..)?;
-    }
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes([c, d]) & TYPE_MASK, value))
+    })
+}
+
+/// Encodes an attribute with its padding.
+pub(super) fn encode_attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let length = 4 + value.len();
+    let mut bytes = [(length as u16).to_ne_bytes(), kind.to_ne_bytes()].concat();
+    bytes.extend(value);
+    bytes.resize(length.next_multiple_of(4), 0);
+    bytes
+}
+
+/// Decodes an address of 4 or 16 bytes.
+pub(super) fn decode_address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Sends one message, and calls `on_entry` for each entry of the response.

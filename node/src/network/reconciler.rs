@@ -2,12 +2,17 @@
 //! desired state, repairs the difference, and reports what it cannot repair. A round without
 //! changes starts no process and writes nothing. Blocks.
 
-use std::{collections::BTreeMap, io, process::Child, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    process::Child,
+    sync::{Arc, PoisonError},
+};
 
 use boss_base::{files, proc_stat};
 
 use super::{
-    Problem, Range, dns_server,
+    Problem, Range, dns_server, egress_log,
     enforcement::Applied,
     firewall,
     host::Host,
@@ -92,12 +97,12 @@ impl Reconciler {
             // Nothing uses the previous agent's setup any more.
             self.clear()?;
         }
-        for directory in [NETNS_DIR, PODS_DIR, hosts::DIRECTORY] {
+        for directory in [NETNS_DIR, PODS_DIR, hosts::DIRECTORY, egress_log::DIRECTORY] {
             files::create_private_directory(&shared.dir.join(directory))?;
         }
         // Earlier releases wrote hosts files only for pods whose egress list has hosts.
         let assignments = shared.lock().assignments.clone();
-        assignments.iter().try_for_each(|(uid, assignment)| shared.write_hosts(uid, assignment))?;
+        assignments.keys().try_for_each(|uid| shared.write_hosts(uid))?;
         let changes = Changes::subscribe()?;
         let host = Host::set_up(&shared.name(), range, shared.settings.options.mtu)?;
         let current = previous
@@ -273,6 +278,7 @@ impl Reconciler {
 
 /// Repairs the links of all pods. Continues after a failure, and returns the first one.
 fn repair_pods(shared: &NetworkManager, host: &Host, snapshot: &Snapshot) -> io::Result<()> {
+    let _guard = shared.regrouping.lock().unwrap_or_else(PoisonError::into_inner);
     let groups: BTreeMap<u32, u32> = shared
         .lock()
         .assignments
@@ -288,7 +294,10 @@ fn repair_pods(shared: &NetworkManager, host: &Host, snapshot: &Snapshot) -> io:
             repaired = repaired.and(result);
         }
     }
-    repaired
+    let lacks_link = |number| snapshot.link(&netns::link_name(&host.name, number)).is_none();
+    let recreated: Vec<_> =
+        shared.lock().assignments.values().filter(|pod| lacks_link(pod.number)).cloned().collect();
+    repaired.and(recreated.iter().try_for_each(|assignment| shared.limit_bandwidth(assignment)))
 }
 
 fn failure_message<T>(consequence: &str, result: &io::Result<T>) -> Option<String> {

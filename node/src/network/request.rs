@@ -1,6 +1,6 @@
 //! A pod's network request: its published host ports and its egress policy. Pure: no I/O.
 
-use boss_proto::egress::Entry;
+use boss_proto::{egress::Entry, v1::PodSpec};
 use boss_sandbox::{
     Spec,
     container::{Container, Network, Port},
@@ -30,6 +30,12 @@ pub struct Policy {
     /// Whether the pod may connect to the cluster's API servers.
     #[serde(rename = "speaks")]
     pub allows_api_access: bool,
+    /// The deny list from the pod spec.
+    #[serde(default)]
+    pub deny: Vec<String>,
+    /// The limit of each direction in bytes per second.
+    #[serde(default)]
+    pub bandwidth: Option<u64>,
 }
 
 impl NetworkRequest {
@@ -45,10 +51,19 @@ impl NetworkRequest {
                 namespace: spec.namespace.clone(),
                 egress: container.egress.clone(),
                 allows_api_access: container.allows_api_access,
+                ..Policy::default()
             },
             ports: container.ports.clone(),
             only_for_dns: false,
         }
+    }
+
+    /// Takes the rules from the pod's current spec, which may be newer than its sandbox.
+    pub(super) fn set_rules(&mut self, spec: &PodSpec) {
+        let Some(network) = spec.network.as_ref().filter(|_| !self.only_for_dns) else { return };
+        self.policy.egress.clone_from(&network.egress);
+        self.policy.deny.clone_from(&network.deny);
+        self.policy.bandwidth = super::bandwidth::limit_of(spec);
     }
 }
 
@@ -60,6 +75,11 @@ impl Policy {
         } else {
             self.egress.iter().filter_map(|text| text.parse().ok()).collect()
         }
+    }
+
+    /// Parses the deny list.
+    pub(super) fn denied(&self) -> Vec<Entry> {
+        self.deny.iter().filter_map(|text| text.parse().ok()).collect()
     }
 
     /// Whether pods and Services are reachable only if they are listed.

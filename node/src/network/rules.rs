@@ -9,7 +9,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use boss_proto::{egress::Entry, prefix::SERVICES};
+use boss_proto::{
+    egress::Entry,
+    prefix::{Prefix, SERVICES},
+};
 use boss_sandbox::container::Port;
 
 use super::{
@@ -26,15 +29,22 @@ use super::{
 const METADATA_V4: &str = "169.254.0.0/16, 100.100.100.200, 168.63.129.16, 192.0.0.192";
 const METADATA_V6: &str = "fe80::/10, fd00:ec2::254, fd20:ce::254, fd00:42::42, fd00:c1::a9fe:a9fe";
 /// The address ranges that are not part of the internet.
-const PRIVATE_V4: &str = "0.0.0.0/8, 10.0.0.0/8, 100.64.0.0/10, 127.0.0.0/8, 169.254.0.0/16, 172.16.0.0/12, 192.0.0.0/24, \
+pub(super) const PRIVATE_V4: &str = "0.0.0.0/8, 10.0.0.0/8, 100.64.0.0/10, 127.0.0.0/8, 169.254.0.0/16, 172.16.0.0/12, 192.0.0.0/24, \
                           192.168.0.0/16, 198.18.0.0/15, 224.0.0.0/3";
-const PRIVATE_V6: &str = "::/96, ::ffff:0:0/96, 64:ff9b:1::/48, fc00::/7, fe80::/10, ff00::/8";
+pub(super) const PRIVATE_V6: &str =
+    "::/96, ::ffff:0:0/96, 64:ff9b:1::/48, fc00::/7, fe80::/10, ff00::/8";
 /// The verdict that records a connection for the pod's event, and rejects it.
 const REFUSE: &str = "goto refuse";
 /// All pods share the receive buffer of the DNS server's socket, so one pod must not fill it.
 const DNS_RATE_MAX: &str = "2000/second burst 1000 packets";
 /// How long a DNS answer allows its addresses.
 pub(super) const ALLOWED_SECONDS: u32 = 3_600;
+/// How long the kernel remembers a destination for the egress log.
+pub(super) const LOGGED_SECONDS: u64 = 300;
+/// All pods share the sets of logged destinations, so one pod must not fill them.
+const LOG_RATE_MAX: &str = "5/second burst 1000 packets";
+/// The conntrack mark of connections that a change of the rules no longer allows.
+pub(super) const REVOKED_MARK: u32 = 0x626f_7373;
 const CLAMP_MSS: &str = "tcp flags syn tcp option maxseg size set rt mtu";
 
 /// The inputs of the table.
@@ -111,9 +121,20 @@ impl Rules {
             let _ = write!(
                 text,
                 "\tset named_{family} {{ type {kind} . {kind}; flags timeout; }}\n\
-                 \tset named_ports_{family} {{ type {kind} . {kind} . inet_service; flags timeout; }}\n\
-                 \tset refused_{family} {{ type {kind} . {kind} . inet_proto . inet_service; size 4096; \
-                 flags dynamic,timeout; timeout 5m; }}\n"
+                 \tset named_ports_{family} {{ type {kind} . {kind} . inet_service; flags timeout; }}\n"
+            );
+            for log in ["allowed", "refused"] {
+                let _ = writeln!(
+                    text,
+                    "\tset {log}_{family} {{ type {kind} . {kind} . inet_proto . inet_service; size 65535; \
+                     flags dynamic,timeout; timeout {LOGGED_SECONDS}s; }}"
+                );
+            }
+        }
+        for meter in ["allowed_rate", "refused_rate", "bandwidth"] {
+            let _ = writeln!(
+                text,
+                "\tset {meter} {{ type iface_index; size 65535; flags dynamic,timeout; timeout 5m; }}"
             );
         }
         text.push_str(
@@ -124,24 +145,59 @@ impl Rules {
         self.nat_chains(&mut text);
         self.filter_chains(&mut text);
         self.pod_egress_rules(&mut text);
-        let record = |ip: &str, family: &str| {
-            format!(
-                "meta l4proto {{ tcp, udp }} add @refused_{family} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport }}"
-            )
-        };
-        let refuse = [
-            record("ip", "v4"),
-            record("ip6", "v6"),
-            // Send a reset for TCP: with an ICMP error, `connect` would block for a second.
-            "meta l4proto tcp reject with tcp reset".to_owned(),
-            "reject with icmpx admin-prohibited".to_owned(),
-        ];
-        chain(&mut text, "refuse", "", &refuse);
+        self.log_chains(&mut text);
+        self.rejection_chains(&mut text);
         self.policies
             .iter()
             .for_each(|(group, policy)| self.group_chain(*group, policy, &mut text));
         text.push_str("}\n");
         text
+    }
+
+    /// The chains that record destinations for the egress log.
+    fn log_chains(&self, text: &mut String) {
+        for log in ["allowed", "refused"] {
+            let mut rules = vec!["meta l4proto != { tcp, udp } return".to_owned()];
+            let mut additions = Vec::new();
+            for (ip, family) in [("ip", "v4"), ("ip6", "v6")] {
+                let key = format!("{ip} saddr . {ip} daddr . meta l4proto . th dport");
+                let update = format!("update @{log}_{family} {{ {key} }}");
+                rules.push(format!("{key} @{log}_{family} {update} return"));
+                additions.push(update);
+            }
+            rules.push(format!(
+                "update @{log}_rate {{ iif limit rate over {LOG_RATE_MAX} }} return"
+            ));
+            rules.extend(additions);
+            chain(text, &format!("log_{log}"), "", &rules);
+        }
+        let Self { name, range, dns_port, .. } = self;
+        let rules = [
+            "ct state != new accept".to_owned(),
+            format!("ip daddr {} th dport {dns_port} accept", range.gateway().v4),
+            format!("iifname \"{name}-*\" goto log_allowed"),
+        ];
+        for hook in ["forward", "input"] {
+            let after_filter = format!("type filter hook {hook} priority filter + 10");
+            chain(text, &format!("log_{hook}"), &after_filter, &rules);
+        }
+    }
+
+    /// The chains that reject new connections, and end revoked ones.
+    fn rejection_chains(&self, text: &mut String) {
+        let reject = [
+            // Send a reset for TCP: with an ICMP error, `connect` would block for a second.
+            "meta l4proto tcp reject with tcp reset",
+            "reject with icmpx admin-prohibited",
+        ];
+        chain(text, "rejection", "", &reject.map(str::to_owned));
+        chain(text, "refuse", "", &["jump log_refused", "goto rejection"].map(str::to_owned));
+        // The rejections themselves are related to the connection.
+        let revoked = format!("ct mark {REVOKED_MARK} ct state != related goto rejection");
+        chain(text, "from_node", "type filter hook output priority filter", &[revoked]);
+        // The segments of `tcp_probe` must not be translated or rejected.
+        let probes = format!("oifname \"{}-*\" tcp flags == syn tcp window 0 notrack", self.name);
+        chain(text, "probes", "type filter hook output priority raw", &[probes]);
     }
 
     /// The targets of the published UDP ports and of the DNS server.
@@ -155,13 +211,22 @@ impl Rules {
         self.ports.iter().filter(|(port, _)| port.is_udp).map(targets).chain([dns]).collect()
     }
 
-    /// Drops packets with a spoofed source, and packets to the host's loopback addresses.
+    /// Drops packets with a spoofed source, to the host's loopback addresses, or above the pod's
+    /// bandwidth.
     fn anti_spoofing_chain(&self, text: &mut String) {
         let name = &self.name;
-        let rules = [
+        let mut rules = vec![
             format!("iifname \"{name}-*\" ip daddr 127.0.0.0/8 drop"),
             format!("iifname \"{name}-*\" fib saddr . iif oif missing drop"),
         ];
+        // The queue in the pod keeps it below this rate, unless the pod removes or bypasses it.
+        rules.extend(self.policies.iter().filter_map(|(group, policy)| {
+            Some(format!(
+                "iifgroup {group} iifname \"{name}-*\" update @bandwidth \
+                 {{ iif limit rate over {} bytes/second burst 131072 bytes }} drop",
+                policy.bandwidth?
+            ))
+        }));
         chain(text, "honest", "type filter hook prerouting priority raw", &rules);
     }
 
@@ -280,6 +345,7 @@ impl Rules {
             format!("oifname \"{overlay}\" {CLAMP_MSS}"),
             format!("iifname \"{name}-*\" {CLAMP_MSS}"),
             format!("oifname \"{name}-*\" {CLAMP_MSS}"),
+            format!("ct mark {REVOKED_MARK} goto rejection"),
             "ct state established,related accept".to_owned(),
             format!("iifname \"{name}-*\" goto from_pod"),
         ];
@@ -292,6 +358,7 @@ impl Rules {
         chain(text, "through", "type filter hook forward priority filter", &forward);
         let mut to_node = self.vxlan_source_rules();
         to_node.extend([
+format!("ct mark {REVOKED_MARK} iifname != \"lo\" goto rejection"),
             // Over the overlay, the node itself accepts only replies and ICMP.
             format!("iifname \"{overlay}\" ct state established,related accept"),
             format!("iifname \"{overlay}\" meta l4proto {{ 1, 58 }} accept"),
@@ -393,10 +460,19 @@ impl Rules {
         rules
     }
 
+    /// The chain of one policy. `verdict` applies the same rules to established connections.
     fn group_chain(&self, group: u32, policy: &Policy, text: &mut String) {
-        if policy.excludes_cluster() {
-            return chain(text, &format!("group_{group}"), "", &self.no_cluster_rules(policy));
-        }
+        let mut rules: Vec<String> = policy.denied().iter().flat_map(deny_rules).collect();
+        rules.extend(if policy.excludes_cluster() {
+            self.no_cluster_rules(policy)
+        } else {
+            self.cluster_rules(policy)
+        });
+        chain(text, &format!("group_{group}"), "", &rules);
+    }
+
+    /// The rules for an egress list without `no-cluster`.
+    fn cluster_rules(&self, policy: &Policy) -> Vec<String> {
         let same_namespace: Vec<String> = self
             .policies
             .iter()
@@ -422,8 +498,18 @@ impl Rules {
         }
         policy.targets().iter().for_each(|target| rules.extend(allow_rules(target)));
         rules.push(REFUSE.to_owned());
-        chain(text, &format!("group_{group}"), "", &rules);
+        rules
     }
+}
+
+/// Denies a network both as the destination, and as the cluster IP that was translated to it.
+fn deny_rules(entry: &Entry) -> Vec<String> {
+    let Entry::Network { address, bits, .. } = entry else { return Vec::new() };
+    let mut rules = allow_rules(entry);
+    if matches!(address, IpAddr::V4(v4) if Prefix::around(*v4, *bits).meets(SERVICES)) {
+        rules.extend(service_allow_rules(entry));
+    }
+    rules.iter().map(|rule| rule.replace("accept", REFUSE)).collect()
 }
 
 fn allow_rules(target: &Entry) -> Vec<String> {

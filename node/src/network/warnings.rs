@@ -10,12 +10,7 @@ use boss_base::tasks::OnExit;
 use boss_proto::ids::Uid;
 use tokio::sync::mpsc;
 
-use super::{
-    Networks, Problem,
-    directory::DOMAIN,
-    refusals::{self, BlockedConnection},
-    upstream,
-};
+use super::{Networks, Problem, attempts::Attempt, directory::DOMAIN, upstream};
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -36,13 +31,16 @@ pub struct Warning {
 }
 
 impl Networks {
-    /// Spawns the task that reports blocked connections and pods that must release their networks.
+    /// Spawns the task that reports blocked connections and pods that must release their networks,
+    /// and that applies changed egress rules.
     pub fn watch_warnings(&self) -> mpsc::Receiver<Warning> {
         let (sender, receiver) = mpsc::channel(WARNINGS_MAX);
         let networks = self.clone();
         let token = self.0.settings.tasks.token();
         self.0.settings.tasks.spawn("network upkeep", OnExit::Log, async move {
-            token.run_until_cancelled_owned(networks.report_warnings(sender)).await;
+            let upkeep =
+                async { tokio::join!(networks.report_warnings(sender), networks.run_updates()) };
+            token.run_until_cancelled_owned(upkeep).await;
         });
         receiver
     }
@@ -81,16 +79,18 @@ impl Networks {
         state.assignments.keys().map(warning).collect()
     }
 
-    async fn new_blocked_connections(
-        &self,
-        reported: &mut BTreeSet<BlockedConnection>,
-    ) -> Vec<Warning> {
-        let table = self.0.name();
+    async fn new_blocked_connections(&self, reported: &mut BTreeSet<Attempt>) -> Vec<Warning> {
+        let shared = std::sync::Arc::clone(&self.0);
         let tasks = &self.0.settings.tasks;
-        let read = tasks.run_blocking("network refusals", move || refusals::read(&table)).await;
+        let read = tasks
+            .run_blocking("network refusals", move || {
+                shared.remove_unused_logs();
+                shared.log_connections()
+            })
+            .await;
         // The table may be missing until the next reconciliation.
         let Ok(Ok(current)) = read else { return Vec::new() };
-        let warning = |blocked: &BlockedConnection| {
+        let warning = |blocked: &Attempt| {
             let pod = self.0.pod_at(blocked.pod)?;
             Some(Warning {
                 pod,

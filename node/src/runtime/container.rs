@@ -90,6 +90,8 @@ const FEATURES: &[Feature] = &[
     Feature::UserNamespace,
     Feature::HostPorts,
     Feature::Egress,
+    Feature::EgressDeny,
+    Feature::NetworkUpdate,
     Feature::Devices,
     Feature::EphemeralContainers,
 ];

@@ -86,6 +86,8 @@ const FEATURES: &[Feature] = &[
     Feature::PullSecrets,
     Feature::HostPorts,
     Feature::Egress,
+    Feature::EgressDeny,
+    Feature::NetworkUpdate,
 ];
 
 /// The runtime that creates the containers.

@@ -25,11 +25,15 @@ pub(super) fn fields(spec: &PodSpec) -> Vec<String> {
         fields.push(format!("spec.network.mode {mode}"));
     }
     let resources = spec.containers.iter().flat_map(|container| &container.resources);
-    let lists = resources
-        .chain(&spec.resources)
-        .flat_map(|resources_entry| resources_entry.requests.iter().chain(&resources_entry.limits));
-    if lists.flat_map(Amounts::try_from).any(|amounts| amounts.network_bandwidth.0 > 0) {
-        fields.push("resources.networkBandwidth".to_owned());
+    let lists =
+        resources.chain(&spec.resources).flat_map(|resources_entry| &resources_entry.limits);
+    let lacks_own_link = matches!(class(spec), Some(SandboxClass::Process | SandboxClass::Remote))
+        || spec.host_network
+        || spec.network.as_ref().is_some_and(|network| network.mode == "host");
+    if lacks_own_link
+        && lists.flat_map(Amounts::try_from).any(|amounts| amounts.network_bandwidth.0 > 0)
+    {
+        fields.push("resources.networkBandwidth on the host network or remotely".to_owned());
     }
     let mut containers = spec.containers.iter().chain(&spec.init_containers);
     if !is_process(spec)

@@ -141,7 +141,8 @@ fn remedy(node: &NodeName, reason: &Rejected, allocatable: Option<&ResourceAmoun
         ),
         Rejected::Claim(problem) => format!("fix the pod's volume: {problem}"),
         Rejected::Resources { resource: "networkBandwidth", .. } => {
-            "remove resources.networkBandwidth: no provider implements it".to_owned()
+            "lower requests.networkBandwidth, or upgrade the agent of a node that offers none"
+                .to_owned()
         }
         Rejected::Resources { resource, requested, free } => {
             if let Some(total) = insufficient_allocatable(allocatable, resource, *requested) {

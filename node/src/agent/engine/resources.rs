@@ -145,6 +145,13 @@ impl PodResources {
         self.networks.as_ref()?.link(pod)
     }
 
+    /// Passes the current object of a pod, or its deletion, to the pod's network.
+    pub(crate) fn set_desired(&self, uid: &Uid, pod: Option<&Arc<boss_proto::v1::Pod>>) {
+        if let Some(networks) = &self.networks {
+            networks.set_desired(uid, pod);
+        }
+    }
+
     /// Frees the address and host ports of a pod that has nothing running.
     pub fn release_network(&self, pod: &Uid) {
         if let Some(networks) = &self.networks {

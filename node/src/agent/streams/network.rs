@@ -1,14 +1,20 @@
-//! The interface from streams to the node's network: the addresses of pods, and the confirmation
-//! that the network policies of a claimed pod are in force.
+//! The interface from streams to the node's network: the addresses of pods, their egress logs, and
+//! the confirmation that changed rules are in force.
 
-use std::net::IpAddr;
+use std::{io, net::IpAddr};
 
 use boss_client::tunnel::{Incoming, Refusal};
-use boss_proto::ids::Uid;
+use boss_proto::{ids::Uid, streams::EgressLog, v1};
+use prost::Message;
 use tokio::sync::watch;
 
-use super::{StreamContext, router::unknown_path};
+use super::{
+    Error, StreamContext, StreamFuture,
+    router::{StreamCall, box_handler, unknown_path},
+};
 use crate::network::Networks;
+
+const ENTRIES_PER_MESSAGE: usize = 256;
 
 /// The network of this node.
 #[derive(Clone)]
@@ -37,4 +43,35 @@ pub(super) async fn confirm_claim(request: Incoming, context: &StreamContext) {
         Ok(()) => request.confirm(),
         Err(error) => request.refuse(&Refusal::Failed(error.to_string())),
     }
+}
+
+/// Ends once the network rules of the requested generation of the pod are in force.
+pub(super) fn enforce(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let request = v1::EnforceNetworkRequest::decode(call.request)?;
+    let network = call.context.network.clone();
+    let uid = Uid::from(call.pod_uid);
+    let channels = call.channels;
+    Ok(box_handler(async move {
+        let _open = channels;
+        let Some(network) = network else { return Ok(()) };
+        let pod = network.networks.desired(&uid, request.generation).await;
+        network.networks.update(&uid).await?;
+        network.networks.enforce_groups(&pod).await
+    }))
+}
+
+/// Sends the pod's egress log.
+pub(super) fn egress_log(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let network = call.context.network.clone();
+    let uid = Uid::from(call.pod_uid);
+    let output = call.channels.output::<EgressLog>();
+    Ok(box_handler(async move {
+        let Some(network) = network else { return Ok::<_, io::Error>(()) };
+        let entries = network.networks.egress_log(uid).await?;
+        for part in entries.chunks(ENTRIES_PER_MESSAGE) {
+            let part = v1::EgressLog { entries: part.to_vec() };
+            output.send(&part).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }))
 }

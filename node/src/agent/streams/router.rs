@@ -4,7 +4,10 @@
 use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     ids::Uid,
-    streams::{Archive, Attach, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
+    streams::{
+        Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Logs, Purpose,
+        Usage, Volumes,
+    },
     v1::LogsRequest,
 };
 use bytes::Bytes;
@@ -54,6 +57,8 @@ pub(super) fn route(name: &str) -> Option<Route> {
         Exec::NAME | ExecWithOptions::NAME => {
             Stream(|call| ExecStream::serve(call, |start| &start.container, ExecStream::run))
         }
+        EgressLog::NAME => Stream(network::egress_log),
+        EnforceNetwork::NAME => Stream(network::enforce),
         Images::NAME => Stream(images),
         Logs::NAME => Stream(logs),
         Usage::NAME => Stream(usage),

@@ -47,4 +47,6 @@ pub(super) const FEATURES: &[Feature] = &[
     Feature::PullSecrets,
     Feature::HostPorts,
     Feature::Egress,
+    Feature::EgressDeny,
+    Feature::NetworkUpdate,
 ];

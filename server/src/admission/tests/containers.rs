@@ -382,7 +382,10 @@ fn a_field_that_no_provider_implements_or_reads_is_admitted_with_a_warning_that_
             "artifact: {type: KernelImage, uri: https://example.com/k}",
             "spec.artifact.type KernelImage",
         ),
-        ("resources: {limits: {networkBandwidth: 1M}}", "resources.networkBandwidth"),
+        (
+            "sandboxClass: remote, resources: {limits: {networkBandwidth: 1M}}",
+            "resources.networkBandwidth",
+        ),
         ("security: {syscallPolicy: strict}", "spec.security.syscallPolicy"),
         (format!("sandboxClass: microvm, {devices}").as_str(), "spec.security.hostDevices"),
         ("security: {allowHostAccess: true}", "spec.security.allowHostAccess has no effect"),
