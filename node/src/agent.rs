@@ -4,6 +4,7 @@
 pub mod activity;
 mod builds;
 mod config_error;
+mod credentials;
 pub mod engine;
 mod freezes;
 pub mod identity;
@@ -488,6 +489,7 @@ fn start_registration_and_session(
     let claims = Some(engine.claims().clone());
     let connected = network::services::follow_session(&registration.networks, tasks);
     let network = Some(streams::network::NodeNetwork {
+        credentials: engine.credentials.clone(),
         networks: registration.networks.clone(),
         address: registration.address.clone(),
     });

@@ -18,7 +18,7 @@ use boss_node::{
     artifacts::build::download,
     config::{Args, Config},
     identity,
-    network::dns_server,
+    network::{dns_server, proxy},
     runtime::remote,
     runtime::{external, vm},
     simulate,
@@ -49,6 +49,7 @@ fn main() -> ExitCode {
                 dns_server::run(&dir, &table)
             });
         }
+        Some(proxy::process::COMMAND) => return proxy::process::run(args),
         Some(remote::shim::COMMAND) => return remote::shim::run(args),
         Some(simulate::COMMAND) => return run_simulation(),
         _ => {}

@@ -30,6 +30,7 @@ mod peers;
 mod pod_cidr;
 mod policies;
 mod pool;
+pub mod proxy;
 mod raw_netlink;
 mod reconciler;
 mod request;

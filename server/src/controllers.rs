@@ -36,11 +36,12 @@ use self::{
 use crate::{
     controllers::{
         maintenance::{
-            bootstrap::Bootstrap, definitions::Definitions, event_retention::EventRetention,
-            garbage::GarbageCollector, leases::Leases, membership::Membership,
-            namespaces::Namespaces, node_health::NodeHealth, pod_addresses::PodAddresses,
-            revocations::Revocations, role_aggregation::RoleAggregation, root_ca::RootCa,
-            sealing::Sealing, signing_keys::SigningKeys, token_secrets::TokenSecrets,
+            bootstrap::Bootstrap, credential_ca::CredentialCa, definitions::Definitions,
+            event_retention::EventRetention, garbage::GarbageCollector, leases::Leases,
+            membership::Membership, namespaces::Namespaces, node_health::NodeHealth,
+            pod_addresses::PodAddresses, revocations::Revocations,
+            role_aggregation::RoleAggregation, root_ca::RootCa, sealing::Sealing,
+            signing_keys::SigningKeys, token_secrets::TokenSecrets,
         },
         workloads::{
             autoscaler::Autoscalers,
@@ -183,6 +184,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, |context| Leases::new(context.leader, context.clock));
     if let Some(authenticator) = parts.authenticator.clone() {
         let tls = authenticator.tls().clone();
+        parts.spawn(&shared, |context| CredentialCa::new(context.leader, context.sealer));
         parts.spawn(&shared, move |context| RootCa::new(context.leader, tls.clone()));
         parts.spawn(&shared, move |context| {
             TokenSecrets::new(context.leader, context.clock, context.sealer, authenticator.clone())

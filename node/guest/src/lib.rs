@@ -21,6 +21,7 @@ pub mod mux;
 
 pub mod default_user;
 pub mod root_dir;
+pub mod trust;
 
 /// The file name of the agent binary, which is installed next to `boss-node`.
 pub const PROGRAM: &str = "boss-guest";

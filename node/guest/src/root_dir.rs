@@ -10,8 +10,8 @@ use std::{
 
 use rustix::{
     fs::{
-        AtFlags, CWD, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat2, readlinkat, symlinkat,
-        unlinkat,
+        AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat2,
+        readlinkat, symlinkat, unlinkat,
     },
     io::Errno,
     process::fchdir,
@@ -19,8 +19,10 @@ use rustix::{
 
 /// The kernel's limit on symbolic links in a path.
 const LINKS_MAX: usize = 40;
-/// The maximum number of bytes to read from an image file. The files read here are user databases.
+/// The maximum number of bytes to read from an image file, such as a user database or a CA bundle.
 const READ_BYTES_MAX: u64 = 4 << 20;
+/// The maximum number of subdirectories to list in an image.
+const SUBDIRECTORIES_MAX: usize = 32;
 
 /// The mode of created directories, unless they inherit the root's mode.
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
@@ -60,24 +62,54 @@ impl RootDir {
 
     /// Reads a text file, replacing invalid UTF-8.
     pub fn read(&self, path: &str) -> io::Result<String> {
+        Ok(String::from_utf8(self.read_bytes(path)?)
+            .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+    }
+
+    /// Reads a file. Anything but a regular file is empty.
+    pub(crate) fn read_bytes(&self, path: &str) -> io::Result<Vec<u8>> {
         let file = File::from(self.open(Path::new(path), OFlags::RDONLY | OFlags::NONBLOCK)?);
         let mut bytes = Vec::new();
-        if file.metadata()?.is_file() {
+        let metadata = file.metadata()?;
+        if metadata.is_file() {
+            bytes.reserve(metadata.len().min(READ_BYTES_MAX) as usize);
             file.take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
         }
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(bytes)
+    }
+
+    /// Sets the content of a regular file, creating the file if it is missing.
+    pub(crate) fn write(&self, path: &str, content: &[u8]) -> io::Result<()> {
+        let (mut file, length) = self.open_regular(path, OFlags::WRONLY)?;
+        // Truncating first would make ext4 flush the file when it is closed.
+        file.write_all(content)?;
+        if length > content.len() as u64 { file.set_len(content.len() as u64) } else { Ok(()) }
+    }
+
+    /// Lists the names of a directory's subdirectories, without hidden ones and symlinks.
+    pub(crate) fn subdirectories(&self, path: &str) -> io::Result<Vec<String>> {
+        let dir = Dir::new(self.open(Path::new(path), OFlags::RDONLY | OFlags::DIRECTORY)?)?;
+        let entries =
+            dir.map_while(Result::ok).filter(|entry| entry.file_type() == FileType::Directory);
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        Ok(names.filter(|name| !name.starts_with('.')).take(SUBDIRECTORIES_MAX).collect())
+    }
+
+    /// Opens or creates a regular file, and returns it with its length.
+    fn open_regular(&self, path: &str, flags: OFlags) -> io::Result<(File, u64)> {
+        let metadata = File::from(self.find_or_create(Path::new(path), Kind::File)?).metadata()?;
+        if !metadata.is_file() {
+            return Err(io::Error::other(format!("{path} is not a regular file")));
+        }
+        Ok((File::from(self.open(Path::new(path), flags)?), metadata.len()))
     }
 
     /// Appends a line to a regular file, creating the file if it is missing. Nothing else may
     /// change the files concurrently.
     pub fn add_line(&self, path: &str, line: &str) -> io::Result<()> {
-        let metadata = File::from(self.find_or_create(Path::new(path), Kind::File)?).metadata()?;
-        if !metadata.is_file() {
-            return Err(io::Error::other(format!("{path} is not a regular file")));
-        }
-        let mut file = File::from(self.open(Path::new(path), OFlags::RDWR | OFlags::APPEND)?);
+        let (mut file, length) = self.open_regular(path, OFlags::RDWR | OFlags::APPEND)?;
         let mut last = [b'\n'];
-        file.read_at(&mut last, metadata.len().saturating_sub(1))?;
+        file.read_at(&mut last, length.saturating_sub(1))?;
         let start = if last == [b'\n'] { "" } else { "\n" };
         file.write_all(format!("{start}{line}\n").as_bytes())
     }

@@ -139,6 +139,10 @@ pub struct Container {
     pub boot_disk: Option<BootDisk>,
     /// Whether to add the user `user` and `/home/user` if the image lacks them.
     pub has_default_user: bool,
+    /// The PEM certificate of the credential proxy's CA, or empty for none.
+    pub trusted_ca: String,
+    /// The variables of the credential proxy, which sudo must keep.
+    pub sudo_variables: Vec<String>,
     /// The mounts that a virtual machine keeps in its own memory.
     pub tmpfs: Vec<Tmpfs>,
     /// Whether the pod requests the isolation level `hardwareVirtualized`.

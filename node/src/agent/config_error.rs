@@ -23,6 +23,8 @@ pub(crate) enum ConfigError {
         "the container's configuration values total {0} bytes, the limit is {SANDBOX_VALUES_BYTES_MAX}: select individual keys"
     )]
     TooLarge(usize),
+    #[error("cannot configure the node's proxy: {0}")]
+    Proxy(String),
 
     #[error("a token requires a service account: set spec.serviceAccountName")]
     NoServiceAccount,

@@ -68,6 +68,7 @@ use self::{
 };
 use crate::{
     agent::{
+        credentials::Credentials,
         identity::service_accounts::Accounts,
         intent::{self, Refusal},
         providers::Providers,
@@ -130,6 +131,7 @@ pub struct EngineDeps {
 /// The state of the event loop.
 pub struct Engine {
     deps: EngineDeps,
+    pub(super) credentials: Credentials,
     desired: BTreeMap<Uid, Arc<v1::Pod>>,
     pods: BTreeMap<Uid, Pod>,
     /// Pods with sandboxes of a provider that this agent lacks, with the provider's name. The
@@ -157,7 +159,10 @@ impl Engine {
     #[must_use]
     pub fn new(deps: EngineDeps) -> Self {
         let (sender, messages) = mpsc::channel(MESSAGES_MAX);
+        let credentials =
+            Credentials::start(deps.client.clone(), deps.resources.networks.clone(), &deps.tasks);
         let sources = Sources {
+            credentials: credentials.clone(),
             client: deps.client.clone(),
             accounts: deps.accounts.clone(),
             volumes: deps.volumes.clone(),
@@ -179,6 +184,7 @@ impl Engine {
         deps.index.file_requests.get_or_init(|| requester);
         Self {
             deps,
+            credentials,
             evictor: Evictor(evictor),
             evictions,
             file_requests,
@@ -334,6 +340,7 @@ impl Engine {
         self.desired.remove(uid);
         self.deps.index.usage.update(uid, None);
         self.deps.resources.set_desired(uid, None);
+        self.credentials.forget(uid);
         match self.pods.get(uid).map(Pod::phase) {
             Some(Phase::Gone) => drop(self.pods.remove(uid)),
             Some(phase) if !phase.is_terminating() => self.apply(uid, Event::StopRequested),
@@ -356,6 +363,10 @@ impl Engine {
 
     fn reconcile_pod(&mut self, uid: &Uid) {
         self.deps.resources.set_desired(uid, self.desired.get(uid));
+        match self.desired.get(uid) {
+            Some(pod) => self.credentials.track(pod),
+            None => self.credentials.forget(uid),
+        }
         self.deps.index.usage.update(uid, self.desired.get(uid).map(|pod| &**pod));
         if let Some(provider) = self.unsupported.get(uid) {
             let message = format!(

@@ -42,14 +42,19 @@ pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<FetchedObject
     let Some(spec) = &pod.spec else { return Ok(FetchedObjects::new()) };
     let mut fetched = FetchedObjects::new();
     for key in references::of(namespace, spec) {
-        let content = match client.get(&key).await {
-            Ok(object) => Some(content(object)),
-            Err(ClientError::NotFound(_)) => None,
-            Err(error) => return Err(ConfigError::Unreadable { key, source: error.into() }),
-        };
+        let content = read_one(client, &key).await?;
         fetched.insert(key, content);
     }
     Ok(fetched)
+}
+
+/// Fetches one object; `None` if it does not exist.
+pub(crate) async fn read_one(client: &Client, key: &Key) -> Result<Option<Content>, ConfigError> {
+    match client.get(key).await {
+        Ok(object) => Ok(Some(content(object))),
+        Err(ClientError::NotFound(_)) => Ok(None),
+        Err(error) => Err(ConfigError::Unreadable { key: key.clone(), source: error.into() }),
+    }
 }
 
 fn content(object: Object) -> Content {

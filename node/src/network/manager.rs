@@ -216,6 +216,7 @@ impl NetworkManager {
             network_policies,
             ..State::default()
         };
+        shared.remove_unused_proxy_files();
         Ok(shared)
     }
 
@@ -418,6 +419,7 @@ impl NetworkManager {
             tracing::warn!(%error, "cannot remove the host port rules of a deleted pod");
             self.lock().needs_retry = true;
         }
+        self.remove_unused_proxy_files();
         // The pod's hosts file stays until the next pod replaces it, so that a lingering process
         // keeps its restrictions.
         let removed = netns::remove(&self.netns_path(assignment.number));

@@ -23,6 +23,7 @@ use netlink_packet_route::{
         RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol,
         RouteScope, RouteType,
     },
+    rule::{RuleAction, RuleAttribute, RuleMessage},
 };
 use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 
@@ -303,6 +304,30 @@ pub(super) fn add_default_route(link: u32, gateway: IpAddr) -> Change {
         flags: NLM_F_CREATE,
         message: RouteNetlinkMessage::NewRoute(message),
     }
+}
+
+/// Adds a rule and a routing table, numbered like the mark, that deliver marked packets of the
+/// family of `address` to this host. The route disappears with `link`; agents on one machine share
+/// the rule. Each change fails with `AlreadyExists` if it was made before.
+pub(super) fn deliver_locally(link: u32, address: IpAddr, mark: u32, mask: u32) -> [Change; 2] {
+    const RULE_PRIORITY: u32 = 9;
+    let mut local = route(address, 0, link);
+    local.header.table = RouteHeader::RT_TABLE_UNSPEC;
+    local.header.kind = RouteType::Local;
+    local.header.scope = RouteScope::Host;
+    local.attributes.extend([RouteAttribute::Table(mark), RouteAttribute::Priority(link)]);
+    let mut rule = RuleMessage::default();
+    rule.header.family = family(address);
+    rule.header.action = RuleAction::ToTable;
+    rule.attributes = vec![
+        RuleAttribute::Priority(RULE_PRIORITY),
+        RuleAttribute::FwMark(mark),
+        RuleAttribute::FwMask(mask),
+        RuleAttribute::Table(mark),
+    ];
+    [RouteNetlinkMessage::NewRoute(local), RouteNetlinkMessage::NewRule(rule)].map(|message| {
+        Change { description: "route to the proxy", flags: NLM_F_CREATE | NLM_F_EXCL, message }
+    })
 }
 
 fn route(address: IpAddr, bits: u8, link: u32) -> RouteMessage {

@@ -7,6 +7,8 @@ use boss_sandbox::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::proxy::Intercept;
+
 /// The network that a pod requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkRequest {
@@ -36,6 +38,9 @@ pub struct Policy {
     /// The limit of each direction in bytes per second.
     #[serde(default)]
     pub bandwidth: Option<u64>,
+    /// The connections that go through the node's proxy.
+    #[serde(default)]
+    pub intercept: Intercept,
 }
 
 impl NetworkRequest {
@@ -63,6 +68,7 @@ impl NetworkRequest {
         let Some(network) = spec.network.as_ref().filter(|_| !self.only_for_dns) else { return };
         self.policy.egress.clone_from(&network.egress);
         self.policy.deny.clone_from(&network.deny);
+        self.policy.intercept = Intercept::of(network);
         self.policy.bandwidth = super::bandwidth::limit_of(spec);
     }
 }

@@ -26,8 +26,9 @@ use super::{
 
 /// The addresses of cloud metadata services, which hand out credentials, and all link-local
 /// addresses. No pod may connect to them.
-const METADATA_V4: &str = "169.254.0.0/16, 100.100.100.200, 168.63.129.16, 192.0.0.192";
-const METADATA_V6: &str = "fe80::/10, fd00:ec2::254, fd20:ce::254, fd00:42::42, fd00:c1::a9fe:a9fe";
+pub(super) const METADATA_V4: &str = "169.254.0.0/16, 100.100.100.200, 168.63.129.16, 192.0.0.192";
+pub(super) const METADATA_V6: &str =
+    "fe80::/10, fd00:ec2::254, fd20:ce::254, fd00:42::42, fd00:c1::a9fe:a9fe";
 /// The address ranges that are not part of the internet.
 pub(super) const PRIVATE_V4: &str = "0.0.0.0/8, 10.0.0.0/8, 100.64.0.0/10, 127.0.0.0/8, 169.254.0.0/16, 172.16.0.0/12, 192.0.0.0/24, \
                           192.168.0.0/16, 198.18.0.0/15, 224.0.0.0/3";
@@ -143,6 +144,7 @@ impl Rules {
         let _ = write!(text, "}}\nflush table inet {name}\ntable inet {name} {{\n");
         self.anti_spoofing_chain(&mut text);
         self.nat_chains(&mut text);
+        super::proxy::rules::write_chain(&mut text, name, self.range, &self.others, &self.policies);
         self.filter_chains(&mut text);
         self.pod_egress_rules(&mut text);
         self.log_chains(&mut text);

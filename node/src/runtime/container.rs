@@ -73,6 +73,8 @@ const FEATURES: &[Feature] = &[
     Feature::Hostname,
     Feature::HostAliases,
     Feature::Dns,
+    Feature::Credentials,
+    Feature::UpstreamProxy,
     Feature::FieldVariables,
     Feature::ResourceVariables,
     Feature::PullPolicy,

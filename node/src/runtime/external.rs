@@ -76,6 +76,7 @@ const FEATURES: &[Feature] = &[
     Feature::Hostname,
     Feature::HostAliases,
     Feature::Dns,
+    Feature::UpstreamProxy,
     Feature::FieldVariables,
     Feature::ResourceVariables,
     Feature::PullPolicy,
@@ -198,9 +199,11 @@ impl Provider for External {
     }
 
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
-        let (isolation, snapshots): (_, &[Feature]) = match &self.engine {
+        let (isolation, extra_features): (_, &[Feature]) = match &self.engine {
             Engine::Docker(_) => (Isolation::Namespaced, &[]),
-            Engine::Oci(runtime) => (runtime.isolation(), &[Feature::Snapshots, Feature::Builds]),
+            Engine::Oci(runtime) => {
+                (runtime.isolation(), &[Feature::Snapshots, Feature::Builds, Feature::Credentials])
+            }
         };
         let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
         Box::pin(async move {
@@ -208,7 +211,7 @@ impl Provider for External {
                 artifact_types: vec![ArtifactType::ContainerImage.to_string()],
                 network_modes: modes.iter().map(ToString::to_string).collect(),
                 isolation_levels: vec![isolation.to_string()],
-                features: FEATURES.iter().chain(snapshots).map(ToString::to_string).collect(),
+                features: FEATURES.iter().chain(extra_features).map(ToString::to_string).collect(),
                 unsupported: vec![Feature::StoppedFiles.to_string()],
                 ..Default::default()
             }

@@ -36,7 +36,8 @@ use crate::{
 };
 
 /// The container features that Wasm modules do not support.
-const UNSUPPORTED_FEATURES: [Feature; 8] = [
+const UNSUPPORTED_FEATURES: [Feature; 9] = [
+    Feature::Credentials,
     Feature::EphemeralContainers,
     Feature::HostPid,
     Feature::MountPropagation,

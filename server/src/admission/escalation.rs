@@ -32,7 +32,11 @@ pub(super) fn check(
     match &object.body {
         // The author of a template determines what its pods can access, even though a controller
         // creates them.
-        Some(_) if references::spec_of(object).is_some() => check.check_pod(old, object),
+        Some(_) if references::spec_of(object).is_some() => {
+            check.check_pod(old, object)?;
+            // Exec does not need these, since the sandbox cannot read them.
+            check.check_references(boss_proto::credentials::newly_used(old, object))
+        }
         Some(Body::Role(role)) => {
             check.check_role(&key, effective_rules(&role.rules).iter().map(|rule| &**rule))
         }
@@ -89,7 +93,11 @@ impl EscalationCheck<'_> {
     /// service account's permissions.
     fn check_pod(&self, old: Option<&Object>, object: &Object) -> Result<(), Refusal> {
         let snapshots = super::snapshots::newly_referenced(old, object);
-        for reference in references::newly_given(old, object).into_iter().chain(snapshots) {
+        self.check_references(references::newly_given(old, object).into_iter().chain(snapshots))
+    }
+
+    fn check_references(&self, references: impl IntoIterator<Item = Key>) -> Result<(), Refusal> {
+        for reference in references {
             let decision =
                 self.view.authorize(&self.identity.caller(), &Attributes::to_reference(&reference));
             if !decision.allowed

@@ -6,6 +6,7 @@
 //! accounts of those pods.
 
 use boss_proto::{
+    credentials,
     ids::NodeName,
     key::Key,
     kind::Kind,
@@ -76,7 +77,10 @@ pub fn check_get(identity: &Identity, access: ObjectAccess<'_>) -> Result<(), St
             record.is_none_or(|record| record.assigned_node().as_ref() == Some(node))
         }
         // An earlier object with the same name may have nothing to do with this node's pods.
-        Kind::Secret | Kind::ConfigMap => !is_past && is_referenced_by_pod_on(node, key, view),
+        Kind::Secret | Kind::ConfigMap => {
+            !is_past
+                && (is_referenced_by_pod_on(node, key, view) || is_ca_of_pod_on(node, key, view))
+        }
         _ => false,
     };
     if allowed { Ok(()) } else { Err(refusal(node, &format!("read {key}"))) }
@@ -89,6 +93,16 @@ fn is_referenced_by_pod_on(node: &NodeName, key: &Key, view: &View) -> bool {
         let spec = record.pod().and_then(|pod| pod.spec.as_ref());
         spec.is_some_and(|spec| references::names(spec, key.kind, &key.name))
     })
+}
+
+/// Returns whether the object is the CA key for the credentials of a pod bound to the node.
+fn is_ca_of_pod_on(node: &NodeName, key: &Key, view: &View) -> bool {
+    let Some(namespace) = key.name.strip_prefix(credentials::CA_SECRET_PREFIX) else {
+        return false;
+    };
+    let pods = view.pods_on_node(node).filter(|record| record.key.namespace == namespace);
+    let mut specs = pods.filter_map(|record| record.pod()?.spec.as_ref());
+    *key == credentials::ca_secret(namespace) && specs.any(|spec| !credentials::of(spec).is_empty())
 }
 
 /// Checks that an agent requests only a token bound to one of its pods that runs as the service

@@ -200,6 +200,13 @@ impl MachineState {
             let root_dir = RootDir::new(File::open("/")?.into());
             default_user::add(&root_dir).context("add the user `user` to the image")?;
         }
+        if (&desired.trusted_ca, &desired.sudo_variables)
+            != (&previous.trusted_ca, &previous.sudo_variables)
+        {
+            let root_dir = RootDir::new(File::open("/")?.into());
+            crate::trust::install(&root_dir, &desired.trusted_ca, &desired.sudo_variables)
+                .context("install the credential proxy's CA")?;
+        }
         rustix::system::sethostname(desired.hostname.as_bytes()).context("set the host name")?;
         for file in desired.etc_files.iter().filter(|file| !previous.etc_files.contains(file)) {
             let path = ["/etc/", file.name.as_str()].concat();

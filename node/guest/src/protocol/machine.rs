@@ -128,6 +128,12 @@ pub struct Configuration {
     /// Whether to add the user `user` if the image lacks it. The agent of 0.3.0 ignores this.
     #[prost(bool, tag = "14")]
     pub has_default_user: bool,
+    /// The PEM certificate of the credential proxy's CA, or empty for none.
+    #[prost(string, tag = "20")]
+    pub trusted_ca: String,
+    /// The variables of the credential proxy, which sudo must keep.
+    #[prost(string, repeated, tag = "21")]
+    pub sudo_variables: Vec<String>,
 }
 
 /// A name and its value.

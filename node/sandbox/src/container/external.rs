@@ -61,6 +61,13 @@ impl Root {
         format!("/proc/self/fd/{}", self.directory.as_raw_fd()).into()
     }
 
+    /// Makes the container trust the credential proxy, if it has credentials.
+    pub fn install_ca(&self, container: &super::Container) -> io::Result<()> {
+        let root_dir = RootDir::new(self.directory.try_clone()?.into());
+        boss_guest::trust::install(&root_dir, &container.trusted_ca, &container.sudo_variables)
+            .context("install the credential proxy's CA")
+    }
+
     /// Creates `/tmp` unless the image has it.
     pub fn create_tmp(&self) -> io::Result<()> {
         let root_dir = RootDir::new(self.directory.try_clone()?.into());

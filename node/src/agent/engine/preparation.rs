@@ -111,7 +111,8 @@ impl Preparation {
         if let Some(pulled) = pull() {
             self.reply.report(Progress::Pulled(pulled)).await;
         }
-        Ok(())
+        let delivered = self.sources.credentials.deliver(&self.pod).await;
+        delivered.map_err(|error| runtime::Error::Waiting(config_wait_reason(&error, spec)))
     }
 
     /// Removes the container's sandboxes except the current one, and those that are kept for their

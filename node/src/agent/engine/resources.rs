@@ -38,7 +38,7 @@ use crate::{
 pub struct PodResources {
     images: Images,
     /// `None` on a node without pod networks.
-    networks: Option<Networks>,
+    pub(super) networks: Option<Networks>,
     /// `None` on a node without a connection to servers.
     fetcher: Option<Fetcher>,
     pub(super) builds: Option<Arc<Builds>>,

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::agent::{
     config_error::ConfigError,
+    credentials::Credentials,
     identity::service_accounts::Accounts,
     intent::containers,
     objects,
@@ -27,6 +28,7 @@ pub(crate) struct Sources {
     pub(crate) client: Client,
     pub(crate) accounts: Accounts,
     pub(crate) volumes: PodVolumes,
+    pub(crate) credentials: Credentials,
     pub(crate) format: Format,
 }
 
@@ -41,7 +43,8 @@ impl Sources {
     /// Reads all inputs. The error names a missing one.
     pub(crate) async fn read(&self, pod: &v1::Pod, spec: &Spec) -> Result<Inputs, ConfigError> {
         let reading = join(objects::read(&self.client, pod), pull_secrets::read(&self.client, pod));
-        let (fetched, secrets) = reading.await;
+        let ((fetched, secrets), credentials) = join(reading, self.credentials.read(pod)).await;
+        credentials?;
         let fetched = fetched?;
         let mut values = env::resolve(pod, &spec.container, &fetched)?;
         let contents = match &spec.workload {
@@ -76,6 +79,7 @@ impl Sources {
         spec: &mut Spec,
     ) -> Result<(Values, PullSecrets), ConfigError> {
         let Inputs { mut values, contents, secrets } = inputs;
+        self.credentials.add_to_spec(pod, spec)?;
         if !contents.is_empty() {
             self.volumes.adopt(pod, lock);
         }

@@ -69,6 +69,8 @@ pub(super) fn container(
         image_keys: spec.image_keys.clone(),
         // Filled in during preparation, with the environment values.
         pull_credentials: Vec::new(),
+        trusted_ca: String::new(),
+        sudo_variables: Vec::new(),
         hostname: hostname(metadata, spec),
         domain: domain(metadata, spec),
         hosts: spec.host_aliases.iter().map(alias).collect(),

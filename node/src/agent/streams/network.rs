@@ -12,7 +12,7 @@ use super::{
     Error, StreamContext, StreamFuture,
     router::{StreamCall, box_handler, unknown_path},
 };
-use crate::network::Networks;
+use crate::{agent::credentials::Credentials, network::Networks};
 
 const ENTRIES_PER_MESSAGE: usize = 256;
 
@@ -21,6 +21,7 @@ const ENTRIES_PER_MESSAGE: usize = 256;
 pub struct NodeNetwork {
     /// The networks of its pods.
     pub networks: Networks,
+    pub(crate) credentials: Credentials,
     /// The node's own address.
     pub address: watch::Receiver<Option<IpAddr>>,
 }
@@ -55,6 +56,7 @@ pub(super) fn enforce(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
         let _open = channels;
         let Some(network) = network else { return Ok(()) };
         let pod = network.networks.desired(&uid, request.generation).await;
+        network.credentials.sync(&pod).await.map_err(io::Error::other)?;
         network.networks.update(&uid).await?;
         network.networks.enforce_groups(&pod).await
     }))

@@ -182,7 +182,7 @@ impl PolicyState {
         self.retired.contains_key(&address.to_bits()) || self.is_assigned(address)
     }
 
-    pub(super) fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
+    pub(in crate::network) fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
         self.pods.get(uid).or_else(|| self.orphans.get(uid))
     }
 }

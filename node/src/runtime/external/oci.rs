@@ -30,6 +30,7 @@ pub(super) async fn start(runtime: &OciRuntime, spec: &ContainerSpec<'_>) -> io:
     let root_fs = &spec.launch.root;
     let security = &spec.container.security;
     let root = Root::mount(root_fs, security)?;
+    root.install_ca(spec.container)?;
     let mut mounts = spec.mounts();
     if runtime.is_gvisor && mounts.iter().all(|mount| mount.target != Path::new("/tmp")) {
         // gVisor would keep an empty /tmp in memory, where a stopped pod loses it.

@@ -34,6 +34,8 @@ pub(super) const FEATURES: &[Feature] = &[
     Feature::Hostname,
     Feature::HostAliases,
     Feature::Dns,
+    Feature::Credentials,
+    Feature::UpstreamProxy,
     Feature::FieldVariables,
     Feature::ResourceVariables,
     Feature::PullPolicy,

@@ -247,6 +247,8 @@ fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
             limit("pids.max", limits.tasks_max),
         ]),
         read_only_root: container.security.read_only_root,
+        trusted_ca: container.trusted_ca.clone(),
+        sudo_variables: container.sudo_variables.clone(),
         has_default_user: container.has_default_user,
         writable_paths: machine.image_volumes,
         capabilities: vm_support::capability_mask(&container.security)?,

@@ -2,6 +2,7 @@
 
 mod container;
 mod containers;
+mod credentials;
 mod downward;
 mod ephemeral;
 mod lifecycle;
@@ -121,6 +122,7 @@ fn check_spec(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Report) {
     containers::check(spec, class, report);
     ephemeral::check(stored, spec, report);
     virtual_machine::check(spec, class, report);
+    credentials::check(stored, spec, report);
     sources::check(spec, report);
     for (name, value) in &spec.exec_env {
         let field = format!("spec.execEnv[{name:?}]");

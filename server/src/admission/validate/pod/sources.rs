@@ -136,7 +136,12 @@ fn check_key(field: &str, reference: &KeyReference, report: &mut Report) {
 
 /// Enforces the pod's optional allowlist of Secrets, which catches references added by mistake even
 /// if the author may read them.
-fn check_allowed(field: &str, name: &str, allowed: &BTreeSet<&str>, report: &mut Report) {
+pub(super) fn check_allowed(
+    field: &str,
+    name: &str,
+    allowed: &BTreeSet<&str>,
+    report: &mut Report,
+) {
     if !allowed.is_empty() && !allowed.contains(name) {
         report.add(
             field,

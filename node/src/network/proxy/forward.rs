@@ -1,0 +1,252 @@
+//! Forwards the requests of one intercepted connection to its host, over verified TLS. Bodies are
+//! streamed unchanged, and redirects go back to the pod.
+
+use std::{
+    convert::Infallible,
+    error::Error,
+    io,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use boss_base::{tasks::OnExit, tls::Slot};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, try_join};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    header::{
+        ALT_SVC, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, FORWARDED, HOST,
+        TRANSFER_ENCODING, UPGRADE,
+    },
+    request::Parts,
+    uri::{Authority, Scheme},
+};
+use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
+use hyper::{
+    body::Incoming,
+    server::conn::{http1, http2},
+    service::service_fn,
+    upgrade::{self, OnUpgrade},
+};
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+
+use super::{
+    dial::Route,
+    inject::{self, Refusal},
+};
+
+/// The limit for the head of a message, and for the buffer of one body.
+const BUFFER_BYTES: u32 = 64 << 10;
+/// The HTTP/2 flow control window of one response.
+const WINDOW_BYTES: u32 = 256 << 10;
+const STREAMS_MAX: u32 = 100;
+const IDLE_CONNECTIONS_MAX: usize = 4;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
+
+type Body = UnsyncBoxBody<Bytes, hyper::Error>;
+
+/// Opens the TCP connections for one connection of a pod.
+#[derive(Clone)]
+struct Connector(Arc<Route>);
+
+impl tower::Service<Uri> for Connector {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<TokioIo<TcpStream>>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let route = Arc::clone(&self.0);
+        Box::pin(async move { route.connect(uri.host()).await.map(TokioIo::new) })
+    }
+}
+
+struct Forwarder {
+    route: Arc<Route>,
+    /// The SNI of the connection.
+    host: String,
+    /// Whether the node resolves the host to the connection's destination.
+    is_resolved: bool,
+    client: Client<HttpsConnector<Connector>, Incoming>,
+}
+
+/// Serves the decrypted connection.
+pub(super) async fn serve(
+    route: Route,
+    host: String,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    is_http2: bool,
+) -> hyper::Result<()> {
+    let route = Arc::new(route);
+    let is_resolved = route.leads_to(&host).await;
+    let client = client(&route, is_http2);
+    let forwarder = Arc::new(Forwarder { route, host, is_resolved, client });
+    let service =
+        service_fn(move |request: Request<Incoming>| respond(Arc::clone(&forwarder), request));
+    let stream = TokioIo::new(stream);
+    if is_http2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(BUFFER_BYTES);
+        builder.max_send_buf_size(BUFFER_BYTES as usize).serve_connection(stream, service).await
+    } else {
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(BUFFER_BYTES as usize);
+        builder.serve_connection(stream, service).with_upgrades().await
+    }
+}
+
+fn client(route: &Arc<Route>, is_http2: bool) -> Client<HttpsConnector<Connector>, Incoming> {
+    let mut tls = route.proxy.tls.clone();
+    // A client of HTTP/1.1 may upgrade to WebSocket, which needs the same version upstream.
+    tls.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
+    tls.alpn_protocols.push(b"http/1.1".to_vec());
+    Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+        .http1_max_buf_size(BUFFER_BYTES as usize)
+        .http2_max_header_list_size(BUFFER_BYTES)
+        .http2_max_send_buf_size(BUFFER_BYTES as usize)
+        .http2_initial_stream_window_size(WINDOW_BYTES)
+        .build(HttpsConnector::from((Connector(Arc::clone(route)), tls)))
+}
+
+fn respond(
+    forwarder: Arc<Forwarder>,
+    request: Request<Incoming>,
+) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+    Box::pin(async move { Ok(forwarder.forward(request).await.unwrap_or_else(error_response)) })
+}
+
+impl Forwarder {
+    async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+        let Route { proxy, pod, destination, source } = &*self.route;
+        if !self.is_resolved {
+            let message =
+                format!("the node does not resolve {} to {}", self.host, destination.ip());
+            return Err(Refusal::forbidden(message));
+        }
+        let slot = proxy.take_slot(*pod);
+        let slot = slot.ok_or_else(|| Refusal::unavailable("too many connections and requests"))?;
+        let config = source.current().map_err(|_| Refusal::unavailable("the pod is unknown"))?;
+        let protocol = request.headers().get(UPGRADE);
+        let is_websocket =
+            protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
+        let pod_upgrade = is_websocket.then(|| upgrade::on(&mut request));
+        let (mut head, body) = request.into_parts();
+        head.uri = target(&head, &self.host, destination.port())?;
+        // The client uses HTTP/2 if the host offers it.
+        head.version = Version::HTTP_11;
+        clean_headers(&mut head.headers, is_websocket);
+        let redactions = inject::apply(&config.rules, &self.host, destination.port(), &mut head)?;
+
+        let response = self.client.request(Request::from_parts(head, body)).await;
+        let mut response = response.map_err(|error| bad_gateway(&self.host, &error))?;
+        let mut slot = Some(slot);
+        if let Some(pod_upgrade) = pod_upgrade
+            && response.status() == StatusCode::SWITCHING_PROTOCOLS
+        {
+            let relay = relay(pod_upgrade, upgrade::on(&mut response), slot.take());
+            proxy.tasks.spawn("websocket", OnExit::Log, relay);
+        }
+        redactions.apply(response.headers_mut());
+        // The reason phrase could echo a value too.
+        response.extensions_mut().clear();
+        // HTTP/3 would not pass the proxy.
+        response.headers_mut().remove(ALT_SVC);
+        let hold_slot = move |error: hyper::Error| {
+            drop(slot.take());
+            error
+        };
+        Ok(response.map(|body| body.map_err(hold_slot).boxed_unsync()))
+    }
+}
+
+async fn relay(pod: OnUpgrade, server: OnUpgrade, _slot: Option<Slot>) {
+    if let Ok((pod, server)) = try_join(pod, server).await {
+        // Either side may just disconnect.
+        let _ =
+            tokio::io::copy_bidirectional(&mut TokioIo::new(pod), &mut TokioIo::new(server)).await;
+    }
+}
+
+/// Returns the URI to request. A server with several tenants routes by `Host`, so every host in
+/// the request must be the one whose certificate is verified.
+fn target(head: &Parts, host: &str, port: u16) -> Result<Uri, Refusal> {
+    if [Method::CONNECT, Method::TRACE]
+        .iter()
+        .any(|method| method.as_str().eq_ignore_ascii_case(head.method.as_str()))
+    {
+        return Err(Refusal::forbidden(format!("the method {} is not allowed", head.method)));
+    }
+    let is_host = |authority: &Authority| {
+        authority.host().trim_end_matches('.').eq_ignore_ascii_case(host)
+            && authority.port_u16().is_none_or(|named| named == port)
+    };
+    let mut headers = head.headers.get_all(HOST).iter();
+    if !head.uri.authority().is_none_or(is_host)
+        || !headers
+            .all(|value| Authority::try_from(value.as_bytes()).is_ok_and(|named| is_host(&named)))
+    {
+        return Err(Refusal::forbidden(format!("the Host header must equal the SNI, {host}")));
+    }
+    let authority = if port == 443 { host.to_owned() } else { format!("{host}:{port}") };
+    let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+    let uri = Uri::builder().scheme(Scheme::HTTPS).authority(authority).path_and_query(path);
+    uri.build().map_err(|_| Refusal::forbidden("the request target is invalid"))
+}
+
+/// Removes the headers that could change how the host frames or routes the request.
+fn clean_headers(headers: &mut HeaderMap, is_websocket: bool) {
+    for name in [HOST, CONNECTION, UPGRADE, FORWARDED] {
+        headers.remove(name);
+    }
+    headers.remove("x-forwarded-host");
+    if is_websocket {
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    }
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        headers.remove(CONTENT_LENGTH);
+    }
+    // HTTP/2 may split this header, and HTTP/1.1 may not.
+    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
+}
+
+fn bad_gateway(host: &str, error: &(dyn Error + 'static)) -> Refusal {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    Refusal {
+        status: StatusCode::BAD_GATEWAY,
+        message: format!("request to {host} failed: {cause}"),
+    }
+}
+
+fn error_response(refusal: Refusal) -> Response<Body> {
+    let text = Bytes::from(format!("boss credential proxy: {}\n", refusal.message));
+    let mut response =
+        Response::new(Full::new(text).map_err(|never| match never {}).boxed_unsync());
+    *response.status_mut() = refusal.status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    response
+}
