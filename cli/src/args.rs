@@ -12,6 +12,7 @@ mod context;
 pub(crate) mod cp;
 mod dev;
 mod edit;
+mod egress;
 pub(crate) mod file;
 mod help;
 mod image;
@@ -55,6 +56,7 @@ pub use self::{
     context::{Context, SetContext},
     dev::{Dev, DevDirectory, DevOptions, Up},
     edit::Edit,
+    egress::{Egress, Outbound},
     image::{Image, ImportImages, ListImages, NodeSelection, PruneImages, PullImage, RemoveImages},
     label::Label,
     lifetime::{Extend, Lifetime, NamedPods, OnExpiry},
@@ -158,6 +160,8 @@ pub enum Command {
     Snapshot(PodSnapshot),
     /// Copy a running pod with its files, and print the names of the copies
     Fork(Fork),
+    /// Show the destinations that a pod has tried to reach, or change its egress rules
+    Egress(Egress),
     /// Send a signal to the main process of pods
     Kill(Kill),
     /// Show CPU and memory usage of pods or nodes

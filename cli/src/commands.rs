@@ -32,6 +32,7 @@ mod diff;
 mod doctor;
 mod drain;
 mod edit;
+mod egress;
 mod events;
 mod exec;
 mod explain;
@@ -166,6 +167,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Resume(args) => Box::pin(lifetime::resume(&args, &Session::open(global)?)).await,
         Command::Extend(args) => Box::pin(lifetime::extend(&args, &Session::open(global)?)).await,
         Command::Snapshot(args) => Box::pin(pod_snapshot::run(args, &Session::open(global)?)).await,
+        Command::Egress(args) => Box::pin(egress::run(&args, &Session::open(global)?)).await,
         Command::Fork(args) => Box::pin(pod_snapshot::fork(&args, &Session::open(global)?)).await,
         Command::Reset(args) => Box::pin(lifetime::reset(&args, &Session::open(global)?)).await,
         Command::Rm(args) => stop::remove(&args, &Session::open(global)?).await,

@@ -28,6 +28,7 @@ mod files;
 mod lifecycle;
 mod lifetime;
 mod logs;
+mod network;
 mod pipes;
 mod pool;
 mod ports;
@@ -60,6 +61,7 @@ pub use self::{
     files::{Download, Upload},
     lifecycle::{StartOptions, StopOptions},
     logs::{LogOptions, Logs},
+    network::{InvalidCredential, NetworkUpdate, credential},
     pipes::{Pipes, Reader, Writer},
     pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,

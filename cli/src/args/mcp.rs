@@ -26,6 +26,9 @@ pub struct Mcp {
     /// Allowed outgoing connections, as for `run`; may be repeated
     #[arg(long, value_name = "TARGET", value_delimiter = ',')]
     pub egress: Vec<String>,
+    /// The deny list, the upstream proxy and the credentials.
+    #[command(flatten)]
+    pub outbound: super::Outbound,
     /// Keep all sandboxes when the session ends
     #[arg(long)]
     pub keep: bool,

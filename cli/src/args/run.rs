@@ -85,6 +85,9 @@ pub struct Run {
     /// Allowed outgoing connections: none, internet, no-cluster, or a HOST, *.DOMAIN or CIDR with an optional :PORT; may be repeated
     #[arg(long, value_name = "TARGET", value_delimiter = ',')]
     pub egress: Vec<String>,
+    /// The deny list, the upstream proxy and the credentials.
+    #[command(flatten)]
+    pub outbound: super::Outbound,
     /// Override the image's entrypoint
     #[arg(long, value_name = "PROGRAM")]
     pub entrypoint: Option<String>,

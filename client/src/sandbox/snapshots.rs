@@ -173,7 +173,7 @@ impl Sandbox {
         .await
     }
 
-    fn reference(&self) -> v1::SandboxReference {
+    pub(super) fn reference(&self) -> v1::SandboxReference {
         v1::SandboxReference {
             namespace: self.key.namespace.clone(),
             name: self.key.name.clone(),

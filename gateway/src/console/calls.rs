@@ -89,6 +89,10 @@ async fn call_pod_method(sandbox: Sandbox, method: &str, mut params: Params) -> 
             let names: Vec<&str> = forks.iter().map(|fork| fork.key().name.as_str()).collect();
             return Ok(json!({ "names": names }));
         }
+        "egress" => {
+            let entries = Box::pin(sandbox.egress_log()).await?;
+            return Ok(json!({ "entries": entries }));
+        }
         "link" => return Box::pin(link(&sandbox, params.take_args()?)).await,
         "commands" => {
             let mut commands = sandbox.processes().await?;

@@ -42,6 +42,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Publish the snapshot as an image", "push prepared registry.example/team/agent:1"),
         ],
     ),
+    (
+        "egress",
+        &[
+            ("Find the hosts that a pod needs", "agent --refused"),
+            ("Close the network of a running pod", "agent --allow none"),
+        ],
+    ),
     ("fork", &[("Start ten copies of a pod", "agent --count 10")]),
     ("suspend", &[("Freeze a pod until it is resumed", "agent")]),
     ("resume", &[("Let a suspended pod run again", "agent")]),

@@ -133,11 +133,12 @@ impl<'a> Sandboxes<'a> {
     }
 
     async fn pod(&self, image: &str) -> v1::Pod {
-        let Mcp { class, provider, memory, network, egress, .. } = self.args;
+        let Mcp { class, provider, memory, network, egress, outbound, .. } = self.args;
         let mut pod = sandbox::pod(&self.session.namespace, "", image, sandbox::IDLE_COMMAND);
         "mcp-".clone_into(&mut pod.metadata.get_or_insert_default().generate_name);
         let mode = match network {
             Some(mode) => mode.as_str(),
+            None if outbound.is_set() => "nat",
             None if !egress.is_empty() || self.session.client.has_pod_networks().await => "nat",
             None => "none",
         };
@@ -145,7 +146,7 @@ impl<'a> Sandboxes<'a> {
         spec.network = Some(v1::Network {
             mode: mode.to_owned(),
             egress: egress.clone(),
-            ..Default::default()
+            ..outbound.network()
         });
         spec.sandbox_class = class.clone().unwrap_or_default();
         spec.runtime_class_name = provider.runtime.clone().unwrap_or_default();

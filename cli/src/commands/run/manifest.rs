@@ -242,7 +242,8 @@ fn ttl(args: &args::Run) -> Option<u32> {
 /// Chooses the network. As in Docker, containers can reach the internet by default.
 fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<Network> {
     let nat = || NetworkMode::Nat.to_string();
-    let needs_network = !args.publish.is_empty() || !args.egress.is_empty();
+    let needs_network =
+        !args.publish.is_empty() || !args.egress.is_empty() || args.outbound.is_set();
     let mode = match &args.network {
         // Docker's names for a private network with NAT.
         Some(mode) if matches!(&**mode, "bridge" | "default") => nat(),
@@ -255,9 +256,11 @@ fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<
             nat()
         }
         None if class == SandboxClass::Wasm && needs_network => nat(),
+        // Admission rejects them for other classes, instead of their being ignored.
+        None if args.outbound.is_set() => nat(),
         None => return None,
     };
-    Some(Network { mode, egress: args.egress.clone(), ..Default::default() })
+    Some(Network { mode, egress: args.egress.clone(), ..args.outbound.network() })
 }
 
 fn volumes(texts: &[String]) -> Result<(Vec<Volume>, Vec<VolumeMount>), Failure> {
