@@ -11,9 +11,11 @@ mod interpreter;
 mod legacy;
 mod logs;
 mod metrics;
+mod network;
 mod problem;
 mod process;
 mod sandboxes;
+mod secrets;
 mod templates;
 mod tokens;
 mod transfer;
@@ -22,6 +24,7 @@ mod watchers;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::body::Body;
+use futures_util::FutureExt;
 use http::{HeaderValue, Method, Request, Response, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -82,23 +85,29 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
     let segments: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
     let path = segments.strip_prefix(&["v2"]).unwrap_or(&segments);
     match (call.parts.method.as_str(), path) {
-        ("POST", ["sandboxes"]) => Box::pin(create::create(call, body)).await,
+        ("POST", ["sandboxes"]) => create::create(call, body).boxed().await,
         ("GET", ["sandboxes"]) => Box::pin(sandboxes::list(call)).await,
-        ("GET", ["sandboxes", id]) => Box::pin(sandboxes::get(call, id)).await,
+        ("GET", ["sandboxes", id]) => sandboxes::get(call, id).boxed().await,
         ("DELETE", ["sandboxes", id]) => Box::pin(sandboxes::kill(call, id)).await,
         ("POST", ["sandboxes", id, "connect" | "resume"]) => {
-            Box::pin(sandboxes::connect(call, id, body)).await
+            sandboxes::connect(call, id, body).boxed().await
         }
         ("POST", ["sandboxes", id, "timeout"]) => {
             Box::pin(sandboxes::timeout(call, id, body)).await
         }
         ("POST", ["sandboxes", id, "pause"]) => Box::pin(sandboxes::pause(call, id, body)).await,
-        ("POST", ["sandboxes", id, "fork"]) => Box::pin(sandboxes::fork(call, id, body)).await,
+        ("POST", ["sandboxes", id, "fork"]) => sandboxes::fork(call, id, body).boxed().await,
         ("GET", ["sandboxes", id, "metrics"]) => Box::pin(metrics::get(call, id)).await,
         ("GET", ["sandboxes", id, "logs"]) => Box::pin(logs::get(call, id)).await,
         ("POST", ["sandboxes", id, "snapshots"]) => {
             Box::pin(templates::snapshot(call, id, body)).await
         }
+        ("PUT", ["sandboxes", id, "network"]) => network::update(call, id, body).boxed().await,
+        ("POST", ["secrets"]) => secrets::create(call, body).boxed().await,
+        ("GET", ["secrets"]) => secrets::list(call).boxed().await,
+        ("GET", ["secrets", id]) => secrets::get(call, id).boxed().await,
+        ("POST", ["secrets", id]) => secrets::update(call, id, body).boxed().await,
+        ("DELETE", ["secrets", id]) => secrets::delete(call, id).boxed().await,
         ("GET", ["snapshots"]) => Box::pin(templates::list_snapshots(call)).await,
         ("GET", ["templates", "aliases", name]) => Box::pin(templates::alias(call, name)).await,
         ("GET", ["templates"]) => Box::pin(templates::tags::list_all(call)).await,

@@ -14,12 +14,13 @@ use boss_proto::{
     lifetime::{EXPIRY_SECONDS_MAX, ExpiryAction},
     v1,
 };
+use futures_util::FutureExt;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    API, Problem, Reply, RestRequest, header, legacy,
+    API, Problem, Reply, RestRequest, header, legacy, network,
     sandboxes::{self, RECORD_ANNOTATION, Record},
     templates::{self, Template},
 };
@@ -55,7 +56,7 @@ struct Request {
     _secure: Option<bool>,
     #[serde(rename = "allow_internet_access")]
     allow_internet_access: Option<bool>,
-    network: Option<Network>,
+    network: Option<network::Options>,
     metadata: Option<BTreeMap<String, String>>,
     env_vars: Option<BTreeMap<String, String>>,
     paused_retention_seconds: Value,
@@ -70,15 +71,6 @@ struct Request {
 #[serde(default, deny_unknown_fields)]
 struct AutoResume {
     enabled: bool,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct Network {
-    allow_public_traffic: Option<bool>,
-    allow_out: Option<Vec<String>>,
-    deny_out: Option<Vec<String>>,
-    mask_request_host: Option<String>,
 }
 
 impl Request {
@@ -102,29 +94,6 @@ impl Request {
             Some((field, _)) => Err(format!("{field}: must be at least 1").into()),
             None => Ok(()),
         }
-    }
-
-    /// Converts the network options. E2B allows the internet except `denyOut`, and always allows
-    /// `allowOut`. A pod has only an allowlist.
-    fn egress(&self) -> Result<Vec<String>, Problem> {
-        let network = self.network.as_ref();
-        let denied = network.and_then(|rules| rules.deny_out.clone()).unwrap_or_default();
-        let denies_all = denied.iter().any(|cidr| cidr == "0.0.0.0/0");
-        if !denied.is_empty() && !denies_all {
-            let reason =
-                "network.denyOut: Boss supports only 0.0.0.0/0; list what is allowed in allowOut";
-            return Err(Problem::invalid(reason));
-        }
-        let mut allowed = network.and_then(|rules| rules.allow_out.clone()).unwrap_or_default();
-        allowed
-            .iter_mut()
-            .filter(|target| *target == "0.0.0.0/0")
-            .for_each(|target| "internet".clone_into(target));
-        if !denies_all && self.allow_internet_access != Some(false) {
-            allowed.push("internet".to_owned());
-        }
-        allowed.dedup();
-        Ok(allowed)
     }
 
     /// Sets an expiry, or an idle policy for a sandbox that pauses and resumes automatically.
@@ -161,7 +130,7 @@ pub(super) fn lifetime_seconds(timeout: Option<u32>) -> Result<u32, Problem> {
 }
 
 pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
-    let request: Request = body::json(body).await?;
+    let mut request: Request = body::json(body).await?;
     request.check()?;
     let (image, mut template) = Box::pin(templates::resolve(call, &request.template_id)).await?;
     template.cpus = request.cpu_count.or(template.cpus);
@@ -171,16 +140,18 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
         Some(key) => format!("{}/{key}", call.caller.uid),
         None => format!("{}/{}", call.api.clock().random_u64(), call.api.clock().random_u64()),
     };
-    let mut pod =
-        build_pod(call, &pods::derived_name("i", &unique), &image, &template, request.egress()?);
+    let mut pod = build_pod(call, &pods::derived_name("i", &unique), &image, &template, Vec::new());
     request.lifetime(pod.spec.get_or_insert_default())?;
-    let is_public =
-        request.network.as_ref().and_then(|network| network.allow_public_traffic) != Some(false);
+    let mut options = request.network.take().unwrap_or_default();
+    options.allow_internet_access = options.allow_internet_access.or(request.allow_internet_access);
+    let (rules, network) = network::prepare(call, &options, None).boxed().await?;
+    pod.spec.get_or_insert_default().network = Some(rules);
     let record = Record {
         template_id: request.template_id,
         metadata: request.metadata.unwrap_or_default(),
         // The variables are in the pod's spec.
         template: Template { env: BTreeMap::new(), ..template },
+        network,
     };
     let metadata = pod.metadata.get_or_insert_default();
     metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
@@ -189,17 +160,25 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
         serde_json::to_string(&record).expect("the record is serializable"),
     );
     metadata.annotations.insert(annotations::USAGE_HISTORY.to_owned(), "true".to_owned());
-    if let Some(mask) = request.network.and_then(|network| network.mask_request_host) {
+    if let Some(mask) = options.mask_request_host {
         metadata.annotations.insert(annotations::PROXY_HOST.to_owned(), mask);
     }
-    if is_public {
+    if options.allow_public_traffic != Some(false) {
         metadata
             .annotations
             .insert(annotations::PUBLIC_PORTS.to_owned(), PublicPorts::All.to_string());
     }
     let name = metadata.name.clone();
 
-    let (sandbox, pod) = match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
+    let created = pods::create(&call.api, &call.caller.client, pod).boxed().await;
+    let owner = created.as_ref().ok().map(|guard| guard.sandbox.clone());
+    record.network.change_owners(call, owner.as_slice(), None).await?;
+    let launch = async move {
+        let guard = created?;
+        let pod = guard.wait_started().await?;
+        Ok::<_, Error>((guard.keep(), pod))
+    };
+    let (sandbox, pod) = match Box::pin(launch).await {
         Ok(launched) => launched,
         // This is a retry with the same idempotency key.
         Err(Error::Api(ApiError::AlreadyExists(_))) => {
@@ -216,7 +195,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     let sandbox = PodGuard::new(sandbox, call.api.tasks());
     let prepare = async {
         Box::pin(legacy::add_user(&sandbox.sandbox, &pod)).await?;
-        Box::pin(start_template(&call.api, &sandbox.sandbox, &record.template)).await
+        start_template(&call.api, &sandbox.sandbox, &record.template).boxed().await
     };
     let access = Box::pin(sandboxes::issue_access(call, &sandbox.sandbox, &record));
     let ((), access) = tokio::try_join!(prepare, access)?;
@@ -293,30 +272,4 @@ pub(super) async fn start_template(
         tokio::time::sleep((waited / 4).max(Duration::from_millis(20))).await;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn network_rules_are_applied_or_rejected_by_name() {
-        let egress = |fields: &str| {
-            let request = body::parse::<Request>(format!("{{{fields}}}").as_bytes())?;
-            request.egress().map(|all| all.join(" ")).map_err(|problem| problem.message)
-        };
-        for (fields, expected) in [
-            ("", "internet"),
-            (r#""allow_internet_access": false"#, ""),
-            (r#""network": {"denyOut": ["0.0.0.0/0"]}"#, ""),
-            (r#""network": {"denyOut": ["0.0.0.0/0"], "allowOut": ["pypi.org"]}"#, "pypi.org"),
-            (r#""network": {"allowOut": ["0.0.0.0/0"]}"#, "internet"),
-        ] {
-            assert_eq!(egress(fields).as_deref(), Ok(expected), "{fields}");
-        }
-        for field in ["denyOut", "rules", "dnsServers"] {
-            let error = egress(&format!(r#""network": {{"{field}": ["8.8.8.8"]}}"#)).unwrap_err();
-            assert!(error.contains(&format!("network.{field}")), "{error}");
-        }
-    }
 }

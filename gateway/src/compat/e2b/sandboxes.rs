@@ -15,7 +15,7 @@ use boss_proto::{
     v1,
 };
 use chrono::DateTime;
-use futures_util::future::join_all;
+use futures_util::{FutureExt, future::join_all};
 use http::{HeaderValue, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 use super::{
     API, Problem, Reply, RestRequest,
     create::{self, TIMEOUT_SECONDS},
+    network::NetworkRecord,
     number, query,
     templates::Template,
     tokens,
@@ -50,6 +51,7 @@ pub(super) struct Record {
     pub(super) template_id: String,
     pub(super) metadata: BTreeMap<String, String>,
     pub(super) template: Template,
+    pub(super) network: NetworkRecord,
 }
 
 /// A running or paused E2B sandbox.
@@ -182,7 +184,11 @@ pub(super) async fn issue_access(
 }
 
 pub(super) async fn get(call: &RestRequest, id: &str) -> Reply {
-    Ok(body::reply(StatusCode::OK, &find(call, id).await?.detail(call.api.clock().unix_millis())))
+    let found = find(call, id).await?;
+    let network = found.record.network.detail(call).await;
+    let mut detail = found.detail(call.api.clock().unix_millis());
+    detail["network"] = network;
+    Ok(body::reply(StatusCode::OK, &detail))
 }
 
 pub(super) async fn list(call: &RestRequest) -> Reply {
@@ -320,7 +326,7 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
     } else {
         sandbox.start(StartOptions::default()).await?;
         found.set_timeout(seconds).await?;
-        Box::pin(create::start_template(&call.api, sandbox, &found.record.template)).await?;
+        create::start_template(&call.api, sandbox, &found.record.template).boxed().await?;
     }
     let status = if previous == RunState::Running { StatusCode::OK } else { StatusCode::CREATED };
     Ok(body::reply(status, &issue_access(call, sandbox, &found.record).await?))
@@ -335,9 +341,10 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
     let seconds = create::lifetime_seconds(timeout)?;
     let source = find(call, id).await?;
     let forks = source.sandbox.fork_with(count, &fork_options(&source.pod, seconds)).await?;
-    let forks: Vec<_> =
-        forks.into_iter().map(|fork| PodGuard::new(fork, call.api.tasks())).collect();
-    let starts = forks.into_iter().map(|fork| Box::pin(start_fork(call, &source.record, fork)));
+    let guards: Vec<_> =
+        forks.iter().map(|fork| PodGuard::new(fork.clone(), call.api.tasks())).collect();
+    source.record.network.change_owners(call, &forks, None).await?;
+    let starts = guards.into_iter().map(|fork| start_fork(call, &source.record, fork).boxed());
     let results =
         join_all(starts.collect::<Vec<_>>()).await.into_iter().map(|result| match result {
             Ok(access) => json!({ "sandbox": access }),
@@ -362,7 +369,7 @@ fn fork_options(source: &v1::Pod, after_seconds: u32) -> ForkOptions {
 /// Waits for a fork to start, runs its template's start command, and issues its token.
 async fn start_fork(call: &RestRequest, record: &Record, fork: PodGuard) -> Result<Value, Problem> {
     fork.sandbox.wait_started().await?;
-    Box::pin(create::start_template(&call.api, &fork.sandbox, &record.template)).await?;
+    create::start_template(&call.api, &fork.sandbox, &record.template).boxed().await?;
     let access = issue_access(call, &fork.sandbox, record).await?;
     fork.keep();
     Ok(access)
