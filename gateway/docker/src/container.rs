@@ -104,7 +104,7 @@ pub(crate) fn last_exit(pod: &v1::Pod) -> Option<&v1::ContainerTerminated> {
 /// Docker does for a container that it has lost.
 pub(crate) fn exit_code(pod: &v1::Pod) -> i32 {
     let fallback = if PodPhase::of(pod) == PodPhase::Failed { 255 } else { 0 };
-    last_exit(pod).map_or(fallback, |exit| exit.exit_code)
+    last_exit(pod).map_or(fallback, |exit| u8::try_from(exit.exit_code).unwrap_or(255).into())
 }
 
 impl Container {

@@ -1,0 +1,126 @@
+//! Removes containers: on request, by pruning, and after their exit.
+
+use axum::{extract::State, response::Response};
+use boss_proto::v1;
+use serde_json::json;
+
+use super::to_completion;
+use crate::{
+    container::{Container, Status},
+    engine::Engine,
+    error::{Error, Result},
+    filters::Filters,
+    mounts, ports,
+    request::Params,
+    response,
+};
+
+pub(super) async fn remove(
+    State(engine): State<Engine>,
+    container: Container,
+    params: Params,
+) -> Result<Response> {
+    if params.flag("link") {
+        return Err(Error::unsupported("link", "use docker network disconnect"));
+    }
+    if container.status().is_running() && !params.flag("force") {
+        return Err(Error::conflict(format!(
+            "cannot remove container \"/{}\": container is {}: stop the container before removing or force remove",
+            container.name,
+            container.status().as_str(),
+        )));
+    }
+    let with_volumes = params.flag("v") || has_auto_remove(&container);
+    let owner = engine.clone();
+    let removal = async move { delete(&engine, &container, with_volumes).await };
+    to_completion(owner, Box::pin(removal)).await?;
+    Ok(response::no_content())
+}
+
+async fn delete(engine: &Engine, container: &Container, with_volumes: bool) -> Result<()> {
+    Box::pin(container.sandbox(engine).remove(Some(0))).await?;
+    ports::release(engine, container);
+    if with_volumes {
+        Box::pin(mounts::remove_anonymous(engine, container)).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn prune(State(engine): State<Engine>, params: Params) -> Result<Response> {
+    let filters = Filters::parse(&params, &["label", "label!", "until"])?;
+    let until = filters.until_ms(engine.clock.unix_millis())?.unwrap_or(u64::MAX);
+    let mut deleted = Vec::new();
+    for container in Container::list(&engine).await? {
+        if !container.status().is_running()
+            && container.created_ms() < until
+            && filters.matches_labels(&container.labels())
+        {
+            match delete_unless_running(&engine, &container, false).await {
+                Ok(true) => deleted.push(container.id),
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    // Nodes do not measure the files of stopped pods.
+    Ok(response::ok(&json!({ "ContainersDeleted": deleted, "SpaceReclaimed": 0 })))
+}
+
+/// Returns false if the container has been started again meanwhile.
+async fn delete_unless_running(
+    engine: &Engine,
+    container: &Container,
+    with_volumes: bool,
+) -> Result<bool> {
+    let session = engine.containers.sessions.get(&container.id);
+    let _starting = session.starting.lock().await;
+    if Status::of(&container.sandbox(engine).pod().await?).is_running() {
+        return Ok(false);
+    }
+    delete(engine, container, with_volumes).await.map(|()| true)
+}
+
+fn has_auto_remove(container: &Container) -> bool {
+    container.config["HostConfig"]["AutoRemove"] == true
+}
+
+/// Removes a container that has `AutoRemove` as soon as it is not running.
+pub(super) fn remove_after_exit(engine: &Engine, container: Container) {
+    if !has_auto_remove(&container) {
+        return;
+    }
+    let owned = engine.clone();
+    engine.spawn("docker auto-remove", async move {
+        if let Err(error) = Box::pin(auto_remove(&owned, &container)).await
+            && !error.is_not_found()
+        {
+            tracing::warn!(container = container.name, %error, "failed to remove a container");
+        }
+    });
+}
+
+async fn auto_remove(engine: &Engine, container: &Container) -> Result<()> {
+    let sandbox = container.sandbox(engine);
+    let session = engine.containers.sessions.get(&container.id);
+    let has_exited = |pod: &v1::Pod| Some(Status::of(pod)).filter(|status| !status.is_running());
+    loop {
+        let pod = Box::new(sandbox.pod().await?);
+        if Box::pin(sandbox.watch_until(&pod, has_exited)).await? == Status::Exited {
+            // The output is deleted with the pod.
+            session.readers.closed().await;
+        }
+        if delete_unless_running(engine, container, true).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Takes over the `AutoRemove` containers that an earlier `bossctl serve` has started. Attached
+/// ones are left to their TTL, because another process may still be relaying their output.
+pub(crate) async fn resume_auto_removal(engine: Engine) {
+    for container in Container::list(&engine).await.unwrap_or_default() {
+        if container.status() != Status::Created && container.config["AttachStdout"] != true {
+            remove_after_exit(&engine, container);
+        }
+    }
+}
