@@ -17,17 +17,21 @@ pub(super) const FILE: &str = "aliases.json";
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Aliases {
-    /// The namespace and the group ids of each local member.
-    clients: BTreeMap<IpAddr, (String, Vec<u32>)>,
+    clients: BTreeMap<IpAddr, Member>,
     /// The addresses of each alias, by group id.
     groups: BTreeMap<u32, BTreeMap<String, Vec<Ipv4Addr>>>,
 }
 
+/// A pod on this node that is in network groups.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Member {
+    pub(super) namespace: String,
+    pub(super) group_ids: Vec<u32>,
+    pub(super) links: BTreeMap<String, String>,
+}
+
 impl Aliases {
-    pub(super) fn new(
-        clients: BTreeMap<IpAddr, (String, Vec<u32>)>,
-        address_groups: &[AddressGroup],
-    ) -> Self {
+    pub(super) fn new(clients: BTreeMap<IpAddr, Member>, address_groups: &[AddressGroup]) -> Self {
         let mut aliases = Self { clients, groups: BTreeMap::new() };
         for group in address_groups {
             for alias in &group.aliases {
@@ -41,13 +45,15 @@ impl Aliases {
 
     /// Responds to a query for an alias in one of the client's groups.
     pub(super) fn resolve(&self, query: &[u8], client: IpAddr, is_tcp: bool) -> Option<Vec<u8>> {
-        let (namespace, group_ids) = self.clients.get(&client)?;
+        let Member { namespace, group_ids, links } = self.clients.get(&client)?;
         let query = Packet::parse(query).ok()?;
         let name = query.questions.first()?.qname.to_string().to_ascii_lowercase();
         let name = name.trim_end_matches('.');
         // Resolvers try this search domain first. The later ones would send the name upstream.
         let name = name.strip_suffix(&format!(".{namespace}.{DOMAIN}")).unwrap_or(name);
-        let found = group_ids.iter().filter_map(|id| self.groups.get(id)?.get(name));
+        let link = links.iter().find(|(link, _)| link.eq_ignore_ascii_case(name));
+        let name = link.map_or_else(|| name.to_owned(), |(_, alias)| alias.to_ascii_lowercase());
+        let found = group_ids.iter().filter_map(|id| self.groups.get(id)?.get(&name));
         let addresses: BTreeSet<Ipv4Addr> = found.flatten().copied().collect();
         if addresses.is_empty() {
             return None;

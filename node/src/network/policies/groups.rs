@@ -12,7 +12,11 @@ use boss_proto::{
 };
 
 use super::{RULES_TIMEOUT, Source};
-use crate::network::{Networks, aliases::Aliases, manager::NetworkManager};
+use crate::network::{
+    Networks,
+    aliases::{Aliases, Member},
+    manager::NetworkManager,
+};
 
 /// A pod that has a network on this node.
 pub(super) struct LocalPod<'a> {
@@ -68,7 +72,11 @@ pub(super) fn with_local_members(
     let mut clients = BTreeMap::new();
     for pod in pods.iter().filter(|pod| !pod.rules.network_group_ids.is_empty()) {
         let joined = &pod.rules.network_group_ids;
-        let client = (pod.namespace.to_owned(), joined.values().copied().collect());
+        let client = Member {
+            namespace: pod.namespace.to_owned(),
+            group_ids: joined.values().copied().collect(),
+            links: pod.rules.network_groups.iter().flat_map(|group| group.links.clone()).collect(),
+        };
         clients.insert(IpAddr::V4(pod.address), client);
         let address = pod.address.to_bits();
         for membership in &pod.rules.network_groups {

@@ -10,6 +10,7 @@ use super::Report;
 const FIELD: &str = "spec.network.groups";
 const GROUPS_MAX: usize = 32;
 const ALIASES_MAX: usize = 32;
+const LINKS_MAX: usize = 128;
 
 pub(super) fn check(network: &Network, report: &mut Report) {
     let Network { mode, groups, .. } = network;
@@ -28,19 +29,20 @@ pub(super) fn check(network: &Network, report: &mut Report) {
         if groups[..index].iter().any(|earlier| earlier.name == group.name) {
             report.add(field, format!("{:?} is listed twice", group.name), "merge the entries");
         }
-        check_aliases(&format!("{FIELD}[{index}].aliases"), group, report);
+        check_names(&format!("{FIELD}[{index}]"), group, report);
     }
 }
 
-fn check_aliases(field: &str, NetworkGroup { name, aliases }: &NetworkGroup, report: &mut Report) {
-    if aliases.len() > ALIASES_MAX {
-        let problem = format!("has {} entries, the limit is {ALIASES_MAX}", aliases.len());
-        report.add(field, problem, "use fewer aliases");
-    } else if name == network_groups::DEFAULT && !aliases.is_empty() {
-        report.add(field, "is not allowed in the default group", "use another group, or a Service");
-    } else if let Some(alias) = aliases.iter().find(|alias| !network_groups::is_valid_alias(alias))
-    {
+fn check_names(field: &str, group: &NetworkGroup, report: &mut Report) {
+    let NetworkGroup { name, aliases, links } = group;
+    let mut names = aliases.iter().chain(links.keys()).chain(links.values());
+    if aliases.len() > ALIASES_MAX || links.len() > LINKS_MAX {
+        let problem = format!("has more than {ALIASES_MAX} aliases or {LINKS_MAX} links");
+        report.add(field, problem, "use fewer names");
+    } else if name == network_groups::DEFAULT && names.next().is_some() {
+        report.add(field, "is the default group, which has no DNS names", "use another group");
+    } else if let Some(name) = names.find(|name| !network_groups::is_valid_alias(name)) {
         let hint = "use labels of up to 63 letters, digits, '-' and '_', separated by dots";
-        report.add(field, format!("{alias:?} is not a DNS name"), hint);
+        report.add(field, format!("{name:?} is not a DNS name"), hint);
     }
 }
