@@ -1,6 +1,7 @@
 //! The Docker Engine API, as `bossctl serve` offers it. Each request is translated into SDK calls
 //! with the caller's own credential. A container is a pod.
 
+mod annotations;
 mod container;
 mod containers;
 mod engine;
@@ -10,6 +11,7 @@ mod filters;
 mod ids;
 mod images;
 mod listener;
+mod local_node;
 mod mounts;
 mod networks;
 mod ports;

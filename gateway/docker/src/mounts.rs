@@ -1,0 +1,247 @@
+//! A container's mounts: volumes are claims, bind mounts are `hostPath` volumes, and tmpfs mounts
+//! are `emptyDir` volumes in memory.
+
+mod parse;
+
+use std::{collections::BTreeSet, path::Path};
+
+use boss_client::WriteOptions;
+use boss_proto::{annotations::POPULATE_VOLUMES, object::Resource, v1};
+use serde_json::{Value, json};
+
+pub(crate) use self::parse::parse_size;
+use self::parse::{HostConfig, Mount, Mounts, Source};
+use crate::{
+    annotations,
+    container::Container,
+    engine::Engine,
+    error::{Error, Result},
+    ids, local_node, request,
+    volumes::{self, Volume},
+};
+
+const ANNOTATION: &str = "boss.dev/docker-mounts";
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+const MOUNTS_MAX: usize = 64;
+const BIND_ALTERNATIVES: &str =
+    "use a named volume, copy the files with `docker cp`, or build them into the image";
+
+/// Adds the mounts of a new container to its pod, and creates the volumes that do not exist.
+pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Result<()> {
+    let mounts = requested(engine, &container.config).await?;
+    if mounts.is_empty() {
+        return Ok(());
+    }
+    for (path, mount) in &mounts {
+        add_to_pod(container.pod.spec.get_or_insert_default(), path, mount)?;
+    }
+    let metadata = container.pod.metadata.get_or_insert_default();
+    annotations::write(metadata, ANNOTATION, &mounts);
+    if populates_volumes(&mounts)? {
+        metadata.annotations.insert(POPULATE_VOLUMES.to_owned(), "true".to_owned());
+    }
+    if let Some((path, _)) =
+        mounts.iter().find(|(_, mount)| matches!(mount.source, Source::Bind { .. }))
+    {
+        check_bind_mounts(engine, &mut container.pod, path).await?;
+    }
+    prefer_node_of_project(container);
+    for mount in mounts.values() {
+        if let Some(settings) = mount.volume() {
+            Volume::ensure(engine, settings).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Collects the mounts of a request. Explicit ones take precedence over those of other containers,
+/// and these over the image's volumes.
+async fn requested(engine: &Engine, config: &Value) -> Result<Mounts> {
+    let host: HostConfig = request::parse(&config["HostConfig"])?;
+    if !matches!(host.volume_driver.as_str(), "" | "local") {
+        return Err(Error::unsupported("HostConfig.VolumeDriver", "use local"));
+    }
+    check_count(host.volumes_from.len())?;
+    let mut mounts = Mounts::new();
+    for path in config["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys()) {
+        mounts.insert(parse::normalize(&format!("/{path}"))?, Mount::of_volume(""));
+    }
+    for entry in &host.volumes_from {
+        let (reference, mode) = entry.split_once(':').unwrap_or((entry, "rw"));
+        // A 404 would make the client pull the image.
+        let other = Container::find(engine, reference).await;
+        let other =
+            other.map_err(|error| Error::invalid(format!("HostConfig.VolumesFrom: {error}")))?;
+        for (path, mut mount) in recorded(&other) {
+            mount.read_only |= mode.split(',').any(|option| option == "ro");
+            if !matches!(mount.source, Source::Tmpfs { .. }) {
+                mounts.insert(path, mount);
+            }
+        }
+    }
+    mounts.extend(host.mounts()?);
+    check_count(mounts.len())?;
+    for mount in mounts.values_mut() {
+        if let Source::Volume { settings, .. } = &mut mount.source {
+            settings.name_if_anonymous(engine);
+            settings.validate()?;
+        }
+    }
+    Ok(mounts)
+}
+
+fn check_count(count: usize) -> Result<()> {
+    if count > MOUNTS_MAX {
+        return Err(Error::invalid(format!(
+            "the container has {count} mounts, the limit is {MOUNTS_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+fn add_to_pod(spec: &mut v1::PodSpec, path: &str, mount: &Mount) -> Result<()> {
+    let mut volume = v1::Volume { name: ids::object_name(path), ..Default::default() };
+    let mut target = v1::VolumeMount {
+        mount_path: path.to_owned(),
+        read_only: mount.read_only,
+        ..Default::default()
+    };
+    match &mount.source {
+        Source::Volume { settings, subpath, .. } => {
+            volume.name = ids::object_name(&settings.name);
+            volume.persistent_volume_claim = Some(v1::PersistentVolumeClaimVolume {
+                claim_name: volume.name.clone(),
+                read_only: false,
+            });
+            target.sub_path.clone_from(subpath);
+        }
+        Source::Bind { path, propagation, create } => {
+            volume.host_path = Some(host_path(path, *create)?);
+            let propagation = match propagation.as_str() {
+                "" | "private" | "rprivate" => "",
+                "slave" | "rslave" => "HostToContainer",
+                "shared" | "rshared" => "Bidirectional",
+                other => return Err(Error::invalid(format!("invalid propagation mode {other:?}"))),
+            };
+            target.mount_propagation = propagation.to_owned();
+        }
+        Source::Tmpfs { bytes } => {
+            let size_limit = if *bytes == 0 { String::new() } else { bytes.to_string() };
+            volume.empty_dir = Some(v1::EmptyDirVolume { medium: "Memory".to_owned(), size_limit });
+        }
+    }
+    target.name.clone_from(&volume.name);
+    if !spec.volumes.contains(&volume) {
+        spec.volumes.push(volume);
+    }
+    if let Some(main) = spec.containers.first_mut() {
+        main.volume_mounts.push(target);
+    }
+    Ok(())
+}
+
+fn host_path(path: &str, create: bool) -> Result<v1::HostPathVolume> {
+    let kind = match Path::new(path).try_exists() {
+        Ok(false) if create => "DirectoryOrCreate",
+        Ok(false) => {
+            return Err(Error::invalid(format!("bind source path does not exist: {path}")));
+        }
+        // The node may see a path that this user cannot.
+        Ok(true) | Err(_) => "",
+    };
+    Ok(v1::HostPathVolume { path: path.to_owned(), r#type: kind.to_owned() })
+}
+
+/// Whether empty volumes get the image's files. A pod has one setting for all of its volumes.
+fn populates_volumes(mounts: &Mounts) -> Result<bool> {
+    let choice = |mount: &Mount| match mount.source {
+        Source::Volume { populate, .. } => Some(populate),
+        Source::Bind { .. } | Source::Tmpfs { .. } => None,
+    };
+    let choices: BTreeSet<bool> = mounts.values().filter_map(choice).collect();
+    if choices.len() > 1 {
+        return Err(Error::unsupported("nocopy for only some volumes", "set it for all or none"));
+    }
+    Ok(choices.contains(&true))
+}
+
+/// Refuses bind mounts, with their alternatives, unless this machine is a node and policy allows them.
+async fn check_bind_mounts(engine: &Engine, pod: &mut v1::Pod, path: &str) -> Result<()> {
+    let option = format!("the bind mount at {path}");
+    local_node::require(engine, pod, &option, BIND_ALTERNATIVES).await?;
+    let options = WriteOptions { dry_run: true, ..Default::default() };
+    match Box::pin(engine.client.create_with(pod.clone().into_object(), &options))
+        .await
+        .map_err(Error::from)
+    {
+        Err(error) if error.message.contains("hostPath") => Err(Error::new(
+            error.status,
+            format!("{option} is not allowed: {BIND_ALTERNATIVES} ({error})"),
+        )),
+        // The real request reports all other problems.
+        _ => Ok(()),
+    }
+}
+
+/// Keeps the mounts of a Compose project on one node, because a later service may need several.
+fn prefer_node_of_project(container: &mut Container) {
+    let Some(project) = container.config["Labels"][PROJECT_LABEL].as_str() else { return };
+    let label = ("boss.dev/docker-project".to_owned(), ids::object_name(project));
+    container.pod.metadata.get_or_insert_default().labels.extend([label.clone()]);
+    let term = v1::PodAffinityTerm {
+        label_selector: Some(v1::LabelSelector {
+            match_labels: [label].into(),
+            ..Default::default()
+        }),
+        topology_key: local_node::HOSTNAME_LABEL.to_owned(),
+        ..Default::default()
+    };
+    let affinity = container.pod.spec.get_or_insert_default().affinity.get_or_insert_default();
+    let preferred = &mut affinity.pod_affinity.get_or_insert_default().preferred;
+    preferred.push(v1::PreferredPodTerm { weight: 100, pod_affinity_term: Some(term) });
+}
+
+/// Deletes the anonymous volumes of a removed container, unless other containers mount them.
+pub(crate) async fn remove_anonymous(engine: &Engine, container: &Container) -> Result<()> {
+    for mount in recorded(container).values() {
+        let Some(settings) = mount.volume().filter(|settings| settings.is_anonymous()) else {
+            continue;
+        };
+        let users = volumes::users(engine).await?.remove(&settings.name).unwrap_or_default();
+        if users.iter().all(|id| *id == container.id)
+            && let Some(volume) = Volume::find(engine, &settings.name).await?
+        {
+            volume.delete(engine).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn volume_names(container: &Container) -> BTreeSet<String> {
+    recorded(container).values().filter_map(|mount| Some(mount.volume()?.name.clone())).collect()
+}
+
+/// Returns a container's `Mounts`.
+pub(crate) fn describe(container: &Container) -> Value {
+    let describe = |(path, Mount { source, read_only }): (String, Mount)| {
+        let mut description = match source {
+            Source::Volume { settings, .. } => json!({
+                "Type": "volume", "Name": settings.name, "Driver": "local", "Source": "", "Propagation": "",
+            }),
+            Source::Bind { path, propagation, .. } => {
+                let propagation = if propagation.is_empty() { "rprivate" } else { &propagation };
+                json!({"Type": "bind", "Source": path, "Propagation": propagation})
+            }
+            Source::Tmpfs { .. } => json!({"Type": "tmpfs", "Source": "", "Propagation": ""}),
+        };
+        description["Destination"] = json!(path);
+        description["Mode"] = json!(if read_only { "ro" } else { "rw" });
+        description["RW"] = json!(!read_only);
+        description
+    };
+    recorded(container).into_iter().map(describe).collect()
+}
+
+fn recorded(container: &Container) -> Mounts {
+    annotations::read(container.pod.metadata.as_ref(), ANNOTATION).unwrap_or_default()
+}
