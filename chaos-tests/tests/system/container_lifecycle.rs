@@ -81,6 +81,7 @@ async fn containers_are_created_stopped_and_restarted_with_their_files() {
 async fn run_cases(cluster: &mut Cluster, class: &str) {
     tokio::join!(
         Box::pin(restarts_keep_files_and_logs_up_to_the_limit(cluster, class)),
+        Box::pin(archives_are_copied_as_the_chosen_user(cluster, class)),
         Box::pin(a_stop_sends_the_chosen_signal(cluster, class)),
         Box::pin(failures_count_only_after_the_start_period(cluster, class)),
     );
@@ -109,6 +110,26 @@ async fn restarts_keep_files_and_logs_up_to_the_limit(cluster: &Cluster, class: 
     assert_eq!(log(&sandbox, true).await, "x\nxx\nxxx\n");
     assert_eq!(sandbox.read_file("/runs", 64).await.unwrap(), b"xxx");
     assert_eq!(sandbox.files_reset_at().await.unwrap(), None);
+}
+
+async fn archives_are_copied_as_the_chosen_user(cluster: &Cluster, class: &str) {
+    let non_root = |spec: &mut v1::PodSpec| {
+        spec.security_context.get_or_insert_default().run_as_user = Some(1_000)
+    };
+    let sandbox = create(cluster, class, "non-root", "true", non_root).await;
+    let root = sandbox.files().user("0");
+    root.write("/note", "by root").await.unwrap();
+    let mut reader = root.read_archive("/note").await.unwrap();
+    let mut chunks = Vec::new();
+    while let Some(chunk) = reader.next().await.unwrap() {
+        chunks.push(chunk);
+    }
+    drop(reader);
+    let archive = futures_util::stream::iter(chunks);
+    let denied = sandbox.files().write_archive("/etc", archive.clone()).await;
+    assert!(matches!(denied, Err(sandbox::Error::FilePermissionDenied(_))), "{denied:?}");
+    root.write_archive("/etc", archive).await.unwrap();
+    assert_eq!(sandbox.read_file("/etc/note", 64).await.unwrap(), b"by root");
 }
 
 async fn a_stop_sends_the_chosen_signal(cluster: &Cluster, class: &str) {

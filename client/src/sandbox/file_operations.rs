@@ -12,6 +12,7 @@ use boss_proto::{
     },
 };
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
 
 use super::{Error, Sandbox};
 use crate::{
@@ -208,6 +209,27 @@ impl Files {
         self.call(start).await?.next().await.map(drop)
     }
 
+    /// Reads a file or tree as a tar archive. The reader has no [`FileReader::info`].
+    pub async fn read_archive(&self, path: &str) -> Result<FileReader, Error> {
+        let call = self.call(self.start(Operation::Pack, path)).await?;
+        Ok(FileReader { call, info: v1::FileInfo::default() })
+    }
+
+    /// Extracts a tar archive into a directory, which is created if needed.
+    pub async fn write_archive(
+        &self,
+        path: &str,
+        mut archive: impl Stream<Item = Bytes> + Unpin,
+    ) -> Result<(), Error> {
+        let start = FileStart { into_directory: true, ..self.start(Operation::Unpack, path) };
+        let mut writer = FileWriter(self.call(start).await?);
+        while let Some(bytes) = archive.next().await {
+            writer.write(bytes).await?;
+        }
+        writer.0.send(RequestBody::End(v1::CallEnd {})).await?;
+        writer.0.next().await.map(drop)
+    }
+
     /// Watches a directory of a running container. Every change after this has returned is reported.
     pub async fn watch(&self, path: &str, recursive: bool) -> Result<FileWatch, Error> {
         let mut call =
@@ -234,7 +256,8 @@ impl Files {
     }
 
     async fn call(&self, start: FileStart) -> Result<FileCall, Error> {
-        let is_write = matches!(start.operation(), Operation::Write | Operation::Sftp);
+        let is_write =
+            matches!(start.operation(), Operation::Write | Operation::Unpack | Operation::Sftp);
         let usage = if is_write { Usage::Sending } else { Usage::Receiving };
         let first = v1::FileRequest { body: Some(RequestBody::Start(start)) };
         let send = |connection, request| async move {
@@ -295,6 +318,7 @@ impl FileReader {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         match self.call.next().await? {
             Some(ResponseBody::Data(bytes)) => Ok(Some(bytes)),
+            Some(ResponseBody::Totals(_)) => Ok(None),
             Some(_) => Err(malformed_response("something other than the file's contents").into()),
             None => Ok(None),
         }

@@ -3,6 +3,7 @@
 //! Paths are resolved by the kernel, with the calling thread's root, working directory and user. The caller confines an operation
 //! by entering the sandbox first; nothing here checks a path.
 
+mod archive;
 mod attributes;
 mod failure;
 mod info;
@@ -66,7 +67,9 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
             let destination = std::path::absolute(&start.destination)?;
             operations::rename(&path, &destination, owner).map(|()| destination)?
         }
-        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
+        Operation::Pack => return archive::pack(start, out),
+        Operation::Unpack => return archive::unpack(start, input, out),
+        Operation::Unspecified => {
             return Err(io::Error::other(
                 "not supported by this sandbox's version; restart the pod",
             ));
@@ -89,9 +92,8 @@ fn failure_prefix(start: &Start) -> String {
         Operation::Remove => format!("cannot remove {path:?}"),
         Operation::Watch => format!("cannot watch {path:?}"),
         Operation::Sftp => format!("cannot serve SFTP in {path:?}"),
-        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
-            "unknown file operation".to_owned()
-        }
+        Operation::Pack | Operation::Unpack => format!("cannot copy {path:?}"),
+        Operation::Unspecified => "unknown file operation".to_owned(),
     }
 }
 

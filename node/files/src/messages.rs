@@ -6,7 +6,7 @@ use prost::Message;
 
 pub use self::generated::FileStart as Start;
 pub(crate) use self::generated::{
-    CallEnd as End, FileEvent as Event, FileInfo as Info, FileRequest as Request,
+    CallEnd as End, CopyEnd, FileEvent as Event, FileInfo as Info, FileRequest as Request,
     FileResponse as Response, SandboxFailure as Failure, file_event::Type as EventType,
     file_info::Type as FileType, file_request::Body as RequestBody, file_response::Body,
     file_start::Operation,
@@ -36,8 +36,8 @@ impl Start {
     /// Whether the operation changes files.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        use Operation::{MakeDirectory, Move, Remove, Write};
-        matches!(self.operation(), Write | MakeDirectory | Move | Remove)
+        use Operation::{MakeDirectory, Move, Remove, Unpack, Write};
+        matches!(self.operation(), Write | MakeDirectory | Move | Remove | Unpack)
     }
 }
 

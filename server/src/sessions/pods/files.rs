@@ -65,7 +65,8 @@ impl Files for PodsService {
             // Keep the input open, because closing it would cancel a file watch.
             _ => stream::pending().boxed(),
         };
-        if is_archive(&start) {
+        // Older sandboxes have only the archive calls, which take no user.
+        if is_archive(&start) && start.user.is_empty() {
             // The empty request aborts an upload that the caller has closed without its end.
             let contents = contents.chain(stream::iter([FileRequest::default()])).boxed();
             let responses = self.open::<Archive>(authorized, &start, contents).await?.into_inner();
@@ -151,12 +152,8 @@ fn check(start: &FileStart) -> Result<(), Error> {
         }
     }
     for (field, user) in [("user", &start.user), ("owner", &start.owner)] {
-        if !user.is_empty() && is_archive(start) {
-            return reject(
-                field,
-                "is not supported for archives",
-                "omit it to use the container's user",
-            );
+        if field == "owner" && !user.is_empty() && is_archive(start) {
+            return reject(field, "is not supported for archives", "set the user instead");
         }
         if !user.is_empty() && !exec_options::is_user(user) {
             return reject(
