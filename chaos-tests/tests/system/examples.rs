@@ -40,6 +40,7 @@ const TESTED_EXAMPLES: [&str; 20] = [
 ];
 /// The examples that the tests of their providers run.
 const PROVIDER_EXAMPLES: &[&str] = &[
+    "docker-in-microvm.yaml",
     "docker-pod.yaml",
     "gvisor-pod.yaml",
     "microvm-pod.yaml",

@@ -81,6 +81,7 @@ mod service_accounts;
 mod sessions;
 mod signing_keys;
 mod snapshots;
+mod ssh;
 mod streams;
 mod tunnels;
 mod vms;

@@ -368,6 +368,8 @@ async fn a_download_is_checked(cluster: &Cluster, dir: &Path, example: &str) {
 }
 
 mod long {
+    mod docker;
+
     use super::*;
 
     #[test]

@@ -176,10 +176,7 @@ mod long {
         test.succeed(&build(&unsigned)).await;
         test.assert_runs("earlier", &unsigned).await;
         test.succeed("snapshot create earlier unverified").await;
-        test.succeed(&format!(
-            "create pool warm --image {unsigned} --size 1 -- sleep 600"
-        ))
-        .await;
+        test.succeed(&format!("create pool warm --image {unsigned} --size 1 -- sleep 600")).await;
         test.succeed("wait pool/warm --for condition=Ready").await;
         test.require("ours").await;
 
