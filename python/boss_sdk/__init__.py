@@ -21,6 +21,7 @@ from ._errors import (
     Unavailable,
 )
 from ._files import AsyncFiles, AsyncWatch, FileEvent, FileInfo
+from ._network import Credential, EgressEntry, Proxy
 from ._options import Options
 from ._sandbox import AsyncSandbox
 
@@ -39,6 +40,8 @@ __all__ = [
     "CommandTimeout",
     "Config",
     "ConfigError",
+    "Credential",
+    "EgressEntry",
     "FileError",
     "FileEvent",
     "FileInfo",
@@ -52,6 +55,7 @@ __all__ = [
     "OutputLost",
     "PermissionDenied",
     "ProcessInfo",
+    "Proxy",
     "Result",
     "Sandbox",
     "SandboxClass",

@@ -257,6 +257,8 @@ class Sandbox(_Wrapper[AsyncSandbox]):
     connect = _blocking(AsyncSandbox.connect)
     snapshot = _blocking(AsyncSandbox.snapshot)
     restore = _blocking(AsyncSandbox.restore)
+    update_network = _blocking(AsyncSandbox.update_network)
+    egress_log = _blocking(AsyncSandbox.egress_log)
     suspend = _blocking(AsyncSandbox.suspend)
     resume = _blocking(AsyncSandbox.resume)
     set_expiry = _blocking(AsyncSandbox.set_expiry)

@@ -5,9 +5,9 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import Any, TypedDict
+from typing import Any
 
-from . import _schema
+from . import _network, _schema
 
 Duration = str | float | timedelta
 
@@ -17,7 +17,7 @@ _DURATION_PART = r"(\d+(?:\.\d+)?)(ms|s|m|h|d)"
 _CLAIM_OPTIONS = {"pool", "env", "labels", "expires", "idle", "start_timeout"}
 
 
-class Options(TypedDict, total=False):
+class Options(_network.NetworkOptions, total=False):
     """The keyword arguments of a new sandbox. docs/sandboxes/python-sdk.md describes them."""
 
     pool: str
@@ -31,7 +31,6 @@ class Options(TypedDict, total=False):
     cpu: str | float
     memory: str
     network: str
-    egress: Sequence[str]
     sandbox_class: str
     runtime: str
     isolation: str
@@ -95,7 +94,7 @@ def build_template(image: str | None, options: Options, default_network: str) ->
     spec.restart_policy = "Never"
     spec.termination_grace_period_seconds = 0
     spec.automount_service_account_token = False
-    spec.network.egress.extend(options.get("egress", ()))
+    spec.network.CopyFrom(_schema.message("Network", **_network.fields(options)))
     # The cluster treats an empty list as no restriction.
     default_mode = ("nat" if options["egress"] else "none") if "egress" in options else default_network
     spec.network.mode = options.get("network", default_mode)

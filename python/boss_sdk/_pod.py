@@ -83,9 +83,13 @@ class Pod:
             except (InfrastructureError, PermissionDenied):
                 return
 
+    @property
+    def reference(self) -> dict[str, str]:
+        return {**self.target, "uid": self.id}
+
     async def operate(self, method: str, **fields: Any) -> Any:
         """Calls a method of the Sandboxes service."""
-        request = {"sandbox": {**self.target, "uid": self.id}, "field_manager": "boss-sdk", **fields}
+        request = {"sandbox": self.reference, "field_manager": "boss-sdk", **fields}
         try:
             return await self.client._transport.write(f"Sandboxes/{method}", _OPERATION_SECONDS, **request)
         except BossError as error:

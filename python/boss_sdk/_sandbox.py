@@ -12,11 +12,12 @@ from typing import Any, Self, TypeVar, Unpack
 
 from google.protobuf import json_format
 
-from . import _client, _commands, _options, _ports, _schema, _snapshots, _suspension
+from . import _client, _commands, _network, _options, _ports, _schema, _snapshots, _suspension
 from ._client import AsyncClient
 from ._commands import AsyncCommand, Output, Result
 from ._errors import ApiError, BossError, NotStarted, Unavailable
 from ._files import AsyncFiles
+from ._network import EgressEntry, NetworkOptions
 from ._options import Duration, Options
 from ._pod import Pod, is_ready
 
@@ -197,6 +198,22 @@ class AsyncSandbox:
         async with _delete_on_failure(client, {fork.name: fork._pod.id for fork in forks}, _options.seconds(_START_TIMEOUT)):
             await _map_concurrently(lambda fork: fork._pod.wait_until(is_ready), forks)
         return forks
+
+    async def update_network(self, **options: Unpack[NetworkOptions]) -> None:
+        """Replaces the given rules. Returns once the node enforces them and has ended the connections that they do not allow."""
+        if unknown := options.keys() - NetworkOptions.__annotations__.keys():
+            raise TypeError(f"unknown option {min(unknown)!r}")
+        pod = self._pod
+        network = _network.fields(options)
+        # The cluster treats an empty list as no restriction; this entry alone allows nothing.
+        network["egress"] = network["egress"] or ["no-cluster"]
+        request = {"sandbox": pod.reference, "network": network, "update_mask": [*options], "field_manager": "boss-sdk"}
+        pod.cached = (await pod.client._transport.read("Sandboxes/UpdateNetwork", **request)).pod
+
+    async def egress_log(self) -> builtins.list[EgressEntry]:
+        """Returns the names and addresses that the sandbox has tried to reach, oldest first."""
+        log = await self._pod.client._transport.read("Sandboxes/ReadEgressLog", sandbox=self._pod.reference)
+        return [EgressEntry._from_message(entry) for entry in log.entries]
 
     async def suspend(self) -> None:
         """Freezes the processes, or saves a VM to disk, until `resume`. The expiry time still applies."""

@@ -123,7 +123,7 @@ class Transport:
             backoff = min(backoff * 2, 0.5)
 
     async def read(self, name: str, retry_seconds: float | None = None, /, **fields: Any) -> Any:
-        """Sends a read-only request."""
+        """Sends a request that is safe to repeat."""
         request = _schema.method(name)[0](**fields)
         return await self.retry(lambda: self.open("unary_unary", name, request, timeout=ATTEMPT_SECONDS), None, retry_seconds)
 
