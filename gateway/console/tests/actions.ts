@@ -55,6 +55,10 @@ test(
     assert.equal(await get("pod box", paths.map((path) => `.spec.${path}`).join("} {")), "64Mi 7200 none");
     await link(page, "Logs").click();
     await see(page.getByRole("log"), "hello there");
+    await bossctl("exec", "box", "--", "sh", "-c", "busybox nslookup refused.test || true");
+    await link(page, "Egress").click();
+    await see(page.getByRole("table"), "refused.test");
+    await assertAccessible(page);
 
     await button(page, "Suspend").click();
     await seeStatus(page, "Suspended");

@@ -53,7 +53,7 @@ interface PodSpec {
   runState?: string;
   isolation?: string;
   resources?: { limits?: Amounts };
-  network?: { mode?: string; egress?: string[] };
+  network?: { mode?: string; egress?: string[]; deny?: string[] };
   expiry?: { expiresAt?: string; action?: string };
   idle?: { afterSeconds?: number };
   volumes?: { persistentVolumeClaim?: { claimName: string } }[];

@@ -13,6 +13,7 @@ import { KINDS, pageOf, type Kind } from "../../model/kinds.ts";
 import { link } from "../../router.ts";
 import { LISTS } from "../lists/lists.tsx";
 import { Commands } from "../sandbox/Commands.tsx";
+import { Egress } from "../sandbox/Egress.tsx";
 import { Files } from "../sandbox/Files.tsx";
 import { InContainer } from "../sandbox/InContainer.tsx";
 import { Logs } from "../sandbox/Logs.tsx";
@@ -38,6 +39,9 @@ function tabsOf(item: Item, can: Can, canReadAudit: boolean): Map<string, VNode>
     tabs.set("terminal", <InContainer item={pod} tab={Terminal} />);
     tabs.set("commands", <InContainer item={pod} tab={Commands} />);
     tabs.set("files", <InContainer item={pod} tab={Files} />);
+  }
+  if (pod && (pod.object as Pod).spec?.network?.mode === "nat" && can("get", "pods/log", item.name)) {
+    tabs.set("egress", <InContainer item={pod} tab={Egress} />);
   }
   tabs.set("manifest", <Manifest item={item} />);
   if (canReadAudit) tabs.set("audit", <Audit of={item} />);

@@ -37,6 +37,7 @@ export function SandboxSummary({ item }: { item: Item<Pod> }) {
     Node: nodeLink(nodeName),
     Network: [network?.mode, pod.status?.podIp].filter(Boolean).join(", "),
     Egress: network?.egress?.join(", "),
+    "Denied egress": network?.deny?.join(", "),
     Ports: ports.length > 0 && (
       <span class="list">
         {ports.map((port, index) => (
