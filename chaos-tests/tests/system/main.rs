@@ -94,6 +94,7 @@ mod bugs;
 mod dev_cluster;
 mod dockerfiles;
 mod e2b;
+mod egress;
 mod examples;
 mod extensions;
 mod kubernetes;

@@ -404,7 +404,7 @@ class Lifetime(Case):
         self.assertEqual(self.create(idempotency_key="k" * 20).sandbox_id, self.create(idempotency_key="k" * 20).sandbox_id)
         for options, expected in [
             ({"template": "localhost:1/missing"}, "localhost:1/missing"),
-            ({"network": {"deny_out": ["8.8.8.8"]}}, "denyOut"),
+            ({"network": {"deny_out": ["a.example"]}}, "denyOut"),
             ({"memory_mb": 1 << 30}, "no node has"),
             ({"timeout": 0}, "timeout"),
         ]:

@@ -1,0 +1,215 @@
+"""Egress rules and credentials through bossctl, the Python SDK, MCP and E2B's SDK."""
+
+import asyncio
+import dataclasses
+import json
+import os
+import shlex
+import subprocess
+import time
+import unittest
+from pathlib import Path
+
+import boss_sdk
+import e2b
+import mcp
+import outside
+from outside import DOWNLOAD, ECHO, PAYLOAD_BYTES, SOCKS, UPLOAD, V6, A, B
+
+BOSSCTL = os.environ["BOSSCTL"]
+SHELL, PYTHON = "localhost/shell:latest", "localhost/python:latest"
+CREDENTIAL = "KEY=secret/api:key@a.test"
+VIEWER = """apiVersion: boss.dev/v1
+kind: RoleBinding
+metadata: {name: vera}
+roleRef: {kind: ClusterRole, name: view}
+subjects: [{kind: User, name: vera}]"""
+FETCH = """import http.client, os
+server = http.client.HTTPSConnection("a.test")
+server.request("GET", "/", headers={"X-Api-Key": os.environ.get("KEY", "none")})
+print(server.getresponse().read().decode())"""
+FETCH_COMMAND = shlex.join(["python3", "-c", FETCH])
+
+
+def bossctl(*args, input=None):
+    return subprocess.run([BOSSCTL, *args], input=input, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def create_secret(name, **data):
+    bossctl("apply", "-f", "-", input=json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}))
+
+
+def eventually(condition):
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, "the condition was not met in time"
+        time.sleep(0.1)
+
+
+def reaches(box, host):
+    return box.run(f"echo hello | busybox nc {host} {ECHO}", timeout=60).stdout == "hello\n"
+
+
+class Case(unittest.TestCase):
+    def create(self, image=SHELL, **options):
+        return self.enterContext(boss_sdk.Sandbox.create(image, network="nat", **options))
+
+    def connect(self, box, host):
+        connection = box.start(["busybox", "nc", host, str(ECHO)], stdin=True, timeout=120)
+        self.assert_open(connection)
+        return connection
+
+    def assert_open(self, connection):
+        connection.write("\n")
+        self.assertEqual(next(connection).data, b"\n")
+
+
+class Container(Case):
+    """What depends on the sandbox's network stack."""
+
+    def test_a_change_ends_idle_connections_that_it_forbids_and_keeps_the_others(self):
+        box = self.create()
+        kept, *ended = [self.connect(box, host) for host in ["a.test", "b.test", V6]]
+        box.update_network(egress=[f"a.test:{ECHO}"])
+        self.assertEqual([reaches(box, host) for host in [B, A, "b.test", V6]], [False, True, False, False])
+        for connection in ended:
+            connection.wait()
+        self.assert_open(kept)
+
+        box.update_network(egress=["b.test"])
+        self.assertEqual([reaches(box, host) for host in [A, "b.test"]], [False, True])
+        kept.wait()
+        log = {(entry.allowed, entry.protocol, entry.name, entry.address) for entry in box.egress_log()}
+        self.assertLessEqual({(True, "TCP", "a.test", A), (False, "TCP", "a.test", A), (False, "DNS", "b.test", ""), (False, "TCP", "", V6)}, log)
+
+    def test_bandwidth_is_limited_in_both_directions(self):
+        box = self.create(spec={"resources": {"limits": {"networkBandwidth": "8M"}}})
+        for command in [f"busybox nc {A} {DOWNLOAD} | busybox wc -c", f"busybox head -c {PAYLOAD_BYTES} /dev/zero | busybox nc {A} {UPLOAD}"]:
+            started = time.monotonic()
+            self.assertEqual(int(box.run(command, timeout=120).stdout), PAYLOAD_BYTES)
+            self.assertGreater(time.monotonic() - started, 0.45)
+
+
+class Gvisor(Container):
+    def create(self, **options):
+        return super().create(runtime="gvisor", **options)
+
+
+class Microvm(Container):
+    def create(self, **options):
+        return super().create(sandbox_class="microvm", **options)
+
+
+class Rules(Case):
+    def test_a_deny_list_overrides_the_egress_list_and_is_kept_by_forks_and_restarts(self):
+        box = self.create(deny=[f"{B}:{ECHO}"])
+        self.assertEqual([reaches(box, host) for host in ["a.test", "b.test"]], [True, False])
+        connection = self.connect(box, "a.test")
+        bossctl("egress", box.name, "--allow", "*.test", "--deny", "a.test")
+        connection.wait()
+        fork = self.enterContext(box.fork()[0])
+        bossctl("restart", box.name)
+        for sandbox in [box, fork]:
+            self.assertEqual([reaches(sandbox, host) for host in ["a.test", A, "b.test"]], [False, False, True])
+        bossctl("patch", "pod", box.name, "-p", json.dumps({"spec": {"network": {"deny": None}}}))
+        eventually(lambda: reaches(box, "a.test"))
+
+    def test_the_log_can_be_followed_and_outlives_the_program(self):
+        bossctl("run", "-d", "--name", "build", "--egress", "a.test", SHELL, "sh", "-c", "until [ -e /go ]; do sleep 0.1; done; busybox nc b.test 7")
+        with subprocess.Popen([BOSSCTL, "egress", "build", "-f"], stdout=subprocess.PIPE, text=True) as follower:
+            self.assertIn("VERDICT", follower.stdout.readline())
+            # The pod may exit before the command has reported its own exit.
+            subprocess.run([BOSSCTL, "exec", "build", "--", "sh", "-c", ": >/go"], check=False)
+            self.assertRegex(follower.stdout.read(), r"refused +DNS +- +b\.test\n")
+        self.assertEqual(json.loads(bossctl("egress", "build", "--refused", "-o", "json"))["name"], "b.test")
+
+    def test_a_change_needs_the_permission_and_valid_rules(self):
+        box = self.create(egress=["none"])
+        bossctl("apply", "-f", "-", input=VIEWER)
+        config = dataclasses.replace(boss_sdk.Config.load(), token=os.environ["USER_TOKEN"], certificate=None, key=None)
+        seen = boss_sdk.Sandbox.get(box.name, client=boss_sdk.Client(config))
+        self.assertEqual(seen.egress_log(), [])
+        self.assertRaisesRegex(boss_sdk.PermissionDenied, "update", seen.update_network, egress=["internet"])
+        for deny in [["a.test:80"], ["internet"], ["a b"], [A] * 1025]:
+            self.assertRaisesRegex(boss_sdk.ApiError, "spec.network.deny", box.update_network, egress=["internet"], deny=deny)
+        self.assertFalse(reaches(box, A))
+
+    def test_a_change_of_the_upstream_proxy_ends_the_connections_on_the_old_path(self):
+        create_secret("login", username="ann", password="one")
+        box = self.create()
+        direct = self.connect(box, A)
+        box.update_network(proxy=boss_sdk.Proxy(f"socks5://{B}:{SOCKS}", secret="login"))
+        direct.wait()
+        denied, proxied = self.connect(box, B), self.connect(box, A)
+        self.assertIn((b"ann", b"one"), outside.logins)
+        box.update_network(egress=[A])
+        denied.wait()
+        self.assert_open(proxied)
+        bossctl("egress", box.name, "--proxy", "none")
+        proxied.wait()
+        self.assertTrue(reaches(box, A))
+
+
+class Clients(Case):
+    @classmethod
+    def setUpClass(cls):
+        bossctl("image", "import", os.environ["PYTHON_IMAGE"])
+        create_secret("api", key="real-value")
+
+    def test_bossctl_and_the_sdk_add_a_credential(self):
+        self.assertIn("real-value", bossctl("run", "--rm", "--credential", CREDENTIAL, PYTHON, "python3", "-c", FETCH))
+        box = self.create(PYTHON, credentials=[boss_sdk.Credential(env="KEY", secret="api", key="key", hosts=["a.test"])])
+        self.assertIn("real-value", box.run(FETCH_COMMAND, check=True).stdout)
+        self.assertNotIn("real-value", box.run("echo $KEY").stdout)
+
+    def test_mcp_sandboxes_get_the_credential_of_the_server(self):
+        async def fetch():
+            server = mcp.StdioServerParameters(command=BOSSCTL, args=["mcp", "--image", PYTHON, "--credential", CREDENTIAL], env=dict(os.environ))
+            async with mcp.Client(server) as client:
+                box = (await client.call_tool("create_sandbox", {})).content[0].text
+                return (await client.call_tool("run_command", {"sandbox": box, "command": FETCH_COMMAND})).content[0].text
+
+        self.assertIn("real-value", asyncio.run(fetch()))
+
+    def test_e2b_update_network_replaces_all_rules(self):
+        box = self.enterContext(e2b.Sandbox.create(network={"deny_out": ["203.0.113.0/24"], "allow_out": [A]}))
+        script = f"for host in {A} {B}; do (exec 3<>/dev/tcp/$host/{ECHO} && echo $host >&3 && read line <&3 && echo $line); done; true"
+        self.assertEqual(box.commands.run(script).stdout.split(), [A])
+        proxy = {"address": f"{B}:{SOCKS}", "username": "bob", "password": "two"}
+        for update, expected in [({"allow_internet_access": False}, []), ({}, [A, B]), ({"deny_out": [A], "egress_proxy": proxy}, [B])]:
+            box.update_network(update)
+            self.assertEqual(box.commands.run(script).stdout.split(), expected)
+        self.assertIn((b"bob", b"two"), outside.logins)
+        self.assertEqual(box.get_info().network, {"deny_out": [A], "egress_proxy": {"address": proxy["address"], "username": "bob"}})
+
+    def test_e2b_header_rules_use_secrets_and_outlive_the_source_of_a_fork(self):
+        def rules(value):
+            return {"rules": {"a.test": [{"transform": {"headers": {"X-Api-Key": value}}}]}}
+
+        def received(box):
+            return json.loads(box.commands.run(FETCH_COMMAND).stdout)["x-api-key"]
+
+        named = e2b.Secret.create("Open_AI", "first", metadata={"team": "a"})
+        hidden = e2b.Secret.create("hidden", "other", randomized_placeholder=True)
+        self.assertEqual({secret.name for secret in e2b.Secret.list().next_items()}, {"open_ai", "hidden"})
+        self.assertRaisesRegex(e2b.SandboxException, "not found", e2b.Sandbox.create, network=rules(e2b.Secret.fill("hidden")))
+        network = rules(f"literal-text {e2b.Secret.fill('open_ai')}")
+        with e2b.Sandbox.create(network=network) as box:
+            self.assertEqual(received(box), "literal-text first")
+            self.assertEqual(box.get_info().network, network)
+            self.assertNotIn("literal-text", bossctl("get", "pod", box.sandbox_id, "-o", "json"))
+            [fork] = box.fork(count=1)
+            updated = e2b.Secret.update(named.secret_id, "second")
+            self.assertEqual((updated.version, updated.metadata), (2, {"team": "a"}))
+            box.update_network({})
+            box.update_network(rules(e2b.Secret.fill(hidden)))
+            self.assertEqual(received(box), "other")
+        eventually(lambda: received(fork) == "literal-text second")
+        fork.kill()
+        self.assertEqual([e2b.Secret.destroy("open_ai") for _ in range(2)], [True, False])
+        eventually(lambda: "e2b-network" not in bossctl("get", "secrets", "-o", "name"))
+
+
+if __name__ == "__main__":
+    outside.start(Path.cwd())
+    unittest.main()
