@@ -134,6 +134,7 @@ impl NetworkManager {
 
         let hosts = Hosts::from_policy(policy).unwrap_or(Hosts::NONE);
         let mut reachable = self.reachable(policy);
+        reachable.intercepts = [old.request.policy.intercept.clone(), policy.intercept.clone()];
         // Read the log last, so that it explains every element that a concurrent query adds.
         let current = self.allowed_by_name(pod)?;
         let mut wanted = self.add_resolved(uid, &hosts, &mut reachable);

@@ -17,6 +17,7 @@ use super::{
     Addresses,
     conntrack::{Connection, TCP, UDP},
     dns_answers::Destination,
+    proxy::Intercept,
     rules::{PRIVATE_V4, PRIVATE_V6},
 };
 
@@ -37,6 +38,8 @@ pub(super) struct Reachable {
     /// The pods of the same namespace.
     pub(super) neighbors: Vec<Addresses>,
     pub(super) pod_cidrs: Vec<Prefix>,
+    /// The connections that go through the proxy, before and after the change.
+    pub(super) intercepts: [Intercept; 2],
 }
 
 impl Reachable {
@@ -47,7 +50,9 @@ impl Reachable {
         let service = Some(destination(connection.original_destination))
             .filter(|service| is_in(SERVICES, service.0));
         let mut both = [target].into_iter().chain(service);
-        if both.clone().any(|destination| self.is_denied(destination)) {
+        if self.changes_path(connection)
+            || both.clone().any(|destination| self.is_denied(destination))
+        {
             return false;
         }
         if both.any(|destination| self.is_listed(destination)) {
@@ -57,11 +62,29 @@ impl Reachable {
         let is_open = (is_public && self.allowed.contains(&Entry::Internet))
             || self.allowed.iter().any(|entry| covers(entry, target));
         if self.allowed.contains(&Entry::NoCluster) {
-            let is_pod = self.pod_cidrs.iter().any(|cidr| is_in(*cidr, target.0));
-            is_open && is_public && !is_pod && service.is_none()
+            is_open && is_public && !self.is_pod(target.0) && service.is_none()
         } else {
             is_open || service.is_some() || self.neighbors.iter().any(|pod| pod.contains(target.0))
         }
+    }
+
+    /// Whether the connection would move into or out of the proxy, which it cannot survive.
+    fn changes_path(&self, connection: &Connection) -> bool {
+        let target = connection.original_destination;
+        let [before, after] = self.intercepts.each_ref().map(|intercept| match intercept {
+            Intercept::None => false,
+            Intercept::Ports(ports) => ports.contains(&target.port()),
+            Intercept::All => true,
+        });
+        before != after
+            && connection.protocol == TCP
+            && target == connection.translated_destination
+            && !self.is_pod(target.ip())
+    }
+
+    fn is_pod(&self, address: IpAddr) -> bool {
+        let pod = Addresses::from_either(address);
+        pod.contains(address) && self.pod_cidrs.iter().any(|cidr| cidr.contains(pod.v4))
     }
 
     fn is_denied(&self, destination: Destination) -> bool {
