@@ -6,6 +6,7 @@ pub mod clock;
 pub mod cluster;
 pub mod commands;
 pub mod disk;
+pub mod docker;
 pub mod echo_server;
 pub mod net;
 

@@ -12,7 +12,7 @@ use boss_bench::{
     compare,
     scenarios::{
         ContainerLoad, FailoverCause, NetworkLoad, ScaleLoad, SchedulingLoad, measure_builds,
-        measure_claims, measure_commands, measure_compat_apis, measure_containers,
+        measure_claims, measure_commands, measure_compat_apis, measure_containers, measure_docker,
         measure_failover, measure_forks, measure_idle, measure_kubernetes, measure_networks,
         measure_pod_start, measure_proxy, measure_scale, measure_scheduling, measure_tunnels,
         measure_vms, measure_wake, measure_wasm,
@@ -110,6 +110,12 @@ enum Benchmark {
         /// A Python interpreter that has the wasmtime package.
         #[arg(long, default_value = "python3")]
         python: PathBuf,
+    },
+    /// The docker CLI, Compose and docker-py, compared with the dockerd in PATH. Needs root.
+    Docker {
+        /// Number of alternating runs of each kind; at most three of 100 containers.
+        #[arg(long, default_value_t = 20)]
+        runs: usize,
     },
     /// Image builds, compared with `docker build` and BuildKit, which it installs. Needs root.
     Builds {
@@ -358,6 +364,9 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         }
         Benchmark::Wasm { runs, python } => {
             text_only(Box::pin(measure_wasm(spec, runs, &python)).await?.to_string())
+        }
+        Benchmark::Docker { runs } => {
+            text_only(tokio::task::block_in_place(|| measure_docker(spec, runs))?)
         }
         Benchmark::ForeignApis { runs } => {
             text_only(tokio::task::block_in_place(|| measure_compat_apis(spec, runs))?)

@@ -18,6 +18,7 @@ mod copied_agents;
 mod diff;
 mod differential;
 mod disks;
+mod docker;
 mod drains;
 mod durability;
 mod failover;

@@ -87,7 +87,7 @@ pub(super) async fn run_with_output(command: &mut Command) -> io::Result<String>
 /// A private Docker daemon that is stopped on drop.
 pub(super) struct Docker {
     daemon: Process,
-    socket: String,
+    pub(super) socket: String,
     dir: PathBuf,
 }
 

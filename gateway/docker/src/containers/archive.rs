@@ -1,5 +1,7 @@
 //! Copies files into and out of a container as tar archives.
 
+mod dot_prefix;
+
 use std::{future::pending, io::Write};
 
 use axum::{body::Body, extract::State, response::Response};
@@ -103,6 +105,11 @@ pub(super) async fn get(
         let chunk = download.next().await?;
         Ok::<_, Error>(chunk.map(|chunk| (chunk, download)))
     });
+    let mut prefix = target.path.ends_with("/.").then(dot_prefix::DotPrefix::default);
+    let chunks = chunks.map(move |chunk: Result<Bytes>| match &mut prefix {
+        Some(prefix) => prefix.push(&chunk?).map_err(Error::internal),
+        None => chunk,
+    });
     Ok(target.respond(Body::from_stream(chunks)))
 }
 
@@ -112,6 +119,9 @@ pub(super) async fn put(
     params: Params,
     body: Body,
 ) -> Result<StatusCode> {
+    if params.flag("copyUIDGID") {
+        return Err(Error::unsupported("copyUIDGID (cp --archive)", "run chown with docker exec"));
+    }
     let target = Target::find(&engine, &container, &params).await?;
     if target.info.r#type() != Type::Directory {
         return Err(Error::invalid("extraction point is not a directory"));

@@ -69,7 +69,7 @@ pub(super) async fn attach(
                 let stdin = process.input();
                 tokio::select! {
                     result = Box::pin(copy_output(process, &output)) => result,
-                    () = copy_input(input, keys, &container, &stdin) => Ok(()),
+                    () = copy_input(input, keys, &stdin) => Ok(()),
                     () = copy_sizes(sizes, &stdin) => Ok(()),
                 }
             };
@@ -109,14 +109,9 @@ async fn copy_output(mut process: Process, output: &Output) -> Result<(), sandbo
 }
 
 /// Never returns: after a detach, the node ends the output once it has all earlier input.
-async fn copy_input(
-    input: Option<Input>,
-    mut keys: DetachKeys,
-    container: &Container,
-    stdin: &sandbox::Input,
-) {
+async fn copy_input(input: Option<Input>, mut keys: DetachKeys, stdin: &sandbox::Input) {
     if let Some(mut input) = input {
-        let mut closes_stdin = container.config["StdinOnce"] == true;
+        let mut closes_stdin = true;
         while let Some(chunk) = input.recv().await {
             let (bytes, is_detached) = keys.scan(chunk);
             stdin.write(bytes).await;

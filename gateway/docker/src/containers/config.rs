@@ -127,6 +127,10 @@ pub(super) fn pod_spec(merged: &Value, image: &Value) -> Result<(v1::PodSpec, Ve
     if !config.domainname.is_empty() {
         return Err(Error::unsupported("Domainname", "use a network alias"));
     }
+    // Each stop request carries the signal, because a pod's spec allows only the common ones.
+    if !config.stop_signal.is_empty() {
+        super::lifecycle::parse_signal(&config.stop_signal)?;
+    }
     let mut main = v1::Container {
         name: "main".to_owned(),
         command: command(merged).into_iter().map(escape).collect(),
@@ -137,8 +141,6 @@ pub(super) fn pod_spec(merged: &Value, image: &Value) -> Result<(v1::PodSpec, Ve
         stdin: config.open_stdin,
         stdin_once: config.open_stdin && config.stdin_once,
         tty: config.tty,
-        lifecycle: (merged["StopSignal"] != image["StopSignal"] && !config.stop_signal.is_empty())
-            .then(|| v1::Lifecycle { stop_signal: config.stop_signal, ..Default::default() }),
         ..Default::default()
     };
     let grace = grace_seconds(config.stop_timeout.unwrap_or(STOP_SECONDS));

@@ -116,10 +116,12 @@ impl Instances {
 
 pub(super) async fn create(
     State(engine): State<Engine>,
-    container: Container,
+    container: Result<Container>,
     body: Body,
 ) -> Result<Response> {
+    // An error before the body is read would reach the client as a broken connection.
     let config: ExecConfig = request::json(body).await?;
+    let container = container?;
     container.require_running()?;
     if config.cmd.is_empty() {
         return Err(Error::invalid("No exec command specified"));
@@ -224,7 +226,9 @@ impl Instance {
 
     fn update(&self, record: &v1::Command) {
         let has_ended = record.state() != v1::command::State::Running;
-        let exit_code = has_ended.then_some(record.exit_code.unwrap_or(KILLED));
+        let has_run = record.state() != v1::command::State::NotStarted;
+        let unknown = if has_run { KILLED } else { NOT_STARTED };
+        let exit_code = has_ended.then_some(record.exit_code.unwrap_or(unknown));
         self.phase.send_replace(Phase::Started { pid: record.pid, exit_code });
     }
 

@@ -159,7 +159,7 @@ fn stop_options(container: &Container, params: &Params) -> Result<StopOptions> {
     })
 }
 
-fn parse_signal(text: &str) -> Result<u32> {
+pub(super) fn parse_signal(text: &str) -> Result<u32> {
     let name = text.to_ascii_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);
     let real_time = |prefix: &str, base: u32| match name.strip_prefix(prefix)? {

@@ -1,0 +1,8 @@
+//! Tests the Docker Engine API of `bossctl serve` with the real Docker clients.
+
+mod containers;
+
+/// The path of a script in this module's directory.
+fn script(name: &str) -> String {
+    format!("{}/tests/system/docker/{name}", env!("CARGO_MANIFEST_DIR"))
+}

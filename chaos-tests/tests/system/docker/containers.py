@@ -1,0 +1,76 @@
+"""Tests containers with docker-py. The argument is an image with a shell."""
+
+import io
+import sys
+import tarfile
+import time
+import unittest
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import docker
+
+IMAGE = sys.argv.pop(1)
+CLIENT = docker.from_env(timeout=120)
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+
+
+def state(container: Any) -> Any:
+    return CLIENT.api.inspect_container(container.id)["State"]
+
+
+class Containers(unittest.TestCase):
+    def start(self, script: str = "exec sleep 600", **options: object) -> Any:
+        container = CLIENT.containers.run(IMAGE, ["sh", "-c", script], detach=True, **options)
+        self.addCleanup(container.remove, force=True)
+        return container
+
+    def test_concurrent_execs_return_all_output_and_their_exit_codes(self) -> None:
+        container = self.start()
+
+        def run(code: int) -> None:
+            result = container.exec_run(["sh", "-c", f"echo out; echo err >&2; exit {code}"], demux=True)
+            self.assertEqual(tuple(result), (code, (b"out\n", b"err\n")))
+
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(run, range(16)))
+        self.assertIn(container.exec_run("true", workdir="/missing").exit_code, (126, 127))
+
+    def test_a_restart_keeps_an_auto_remove_container_and_a_kill_removes_it(self) -> None:
+        container = CLIENT.containers.run(IMAGE, "sleep 600", detach=True, auto_remove=True)
+        container.restart(timeout=0)
+        self.assertIn("sleep 600", [row[-1] for row in container.top()["Processes"]])
+        container.pause()
+        self.assertEqual(state(container)["Status"], "paused")
+        container.unpause()
+        container.kill()
+        wait_until(lambda: not CLIENT.api.containers(all=True, filters={"id": container.id}))
+
+    def test_a_signal_reaches_the_main_process(self) -> None:
+        container = self.start("trap 'exit 7' USR1; echo ready; sleep 600 & wait", mem_limit="64m")
+        wait_until(container.logs)
+        self.assertGreater(container.stats(stream=False)["memory_stats"]["usage"], 0)
+        container.kill("USR1")
+        self.assertEqual(container.wait()["StatusCode"], 7)
+
+    def test_a_compressed_archive_is_unpacked_as_root_and_the_health_check_sees_it(self) -> None:
+        container = self.start(user="1000", healthcheck={"test": "test -e /ready", "interval": 10**9})
+        self.assertNotEqual(state(container)["Health"]["Status"], "healthy")
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w:gz") as tar:
+            tar.addfile(tarfile.TarInfo("ready"))
+        container.put_archive("/", archive.getvalue())
+        wait_until(lambda: state(container)["Health"]["Status"] == "healthy")
+        chunks, _ = container.get_archive("/ready")
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+            self.assertEqual(tar.getnames(), ["ready"])
+
+
+unittest.main(warnings="ignore")
