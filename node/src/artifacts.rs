@@ -43,9 +43,9 @@ use boss_base::{
 };
 use boss_guest::pack;
 use hyper_util::client::proxy::matcher::Matcher;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};
 
+pub use boss_dockerfile::StoredConfig as ImageConfig;
 pub use boss_proto::image::{Credentials, Digest, Login, Reference};
 
 pub use self::{
@@ -102,39 +102,6 @@ pub struct Image {
     pub is_imported: bool,
     /// The files that a snapshot has in addition to its layers, if any.
     pub saved: Option<SavedState>,
-}
-
-/// An image's defaults for its containers, which a pod may override.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct ImageConfig {
-    /// The command, which precedes the arguments.
-    pub entrypoint: Vec<String>,
-    /// The arguments, or the whole command if there is no entrypoint.
-    pub command: Vec<String>,
-    /// The environment variables, in the image's order.
-    pub env: Vec<(String, String)>,
-    /// The working directory; empty means `/`.
-    pub working_dir: String,
-    /// `user`, `uid`, `user:group` or `uid:gid`; empty means root.
-    pub user: String,
-    /// `SIGTERM`, `15` or empty.
-    pub stop_signal: String,
-    /// Ports such as `8080/tcp`. They are informational and publish nothing.
-    pub exposed_ports: Vec<String>,
-    /// The directories whose contents should outlive the container's file system.
-    pub volumes: Vec<String>,
-    /// The image's labels.
-    pub labels: BTreeMap<String, String>,
-    /// The shell of builds that start from the image.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub shell: Vec<String>,
-    /// The instructions that run first in such builds.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub on_build: Vec<String>,
-    /// Kept for builds and pushes. Pods use probes instead, as in Kubernetes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub healthcheck: Option<Box<boss_dockerfile::Healthcheck>>,
 }
 
 /// The store's options from the node configuration.

@@ -11,6 +11,7 @@ mod lexer;
 mod mode;
 mod pattern;
 mod planner;
+mod stored_config;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ pub use graph::{Access, Copy, CopySource, Mount, Operation, Plan, Run, Source, S
 pub use mode::apply_mode;
 pub use pattern::{Patterns, has_wildcards, matches, selects};
 pub use planner::{ImageUse, Options, Planned};
+pub use stored_config::StoredConfig;
 
 use self::instruction::{Instruction, Keyword};
 
