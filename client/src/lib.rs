@@ -29,6 +29,7 @@ mod lease;
 mod members;
 mod pages;
 mod placement;
+pub mod platform;
 mod port_forward;
 pub mod proxy;
 pub mod rollout;

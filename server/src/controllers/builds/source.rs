@@ -8,7 +8,7 @@ use super::{
     builder::Builder,
     cache::Snapshot,
     failure::Failure,
-    plan::{BaseImage, Plan},
+    plan::{ARCHITECTURE_LABEL, BaseImage, Plan},
 };
 use crate::controllers::leader::Write;
 
@@ -46,6 +46,15 @@ impl Builder {
         source: &v1::ImageSource,
     ) -> Result<(BaseImage, ImageConfig), Failure> {
         if source.image.is_empty() {
+            // The upload has chosen the node before the image's architecture was known.
+            let wanted = self.pod.node_selector.get(ARCHITECTURE_LABEL);
+            if let Some(wanted) = wanted.filter(|wanted| **wanted != plan.architecture) {
+                let message = format!(
+                    "the image is for {wanted}, and node {} is {}: pull it from a registry",
+                    plan.node, plan.architecture
+                );
+                return Err(Failure::new("InvalidBaseImage", message));
+            }
             return Ok((BaseImage::Layers(source.layers.clone()), ImageConfig::default()));
         }
         if let Some(name) = snapshots::name_of(&source.image) {

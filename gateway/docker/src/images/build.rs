@@ -1,0 +1,121 @@
+//! The API of Docker's classic builder, on Boss's build engine.
+
+mod options;
+mod output;
+
+use std::collections::BTreeMap;
+
+use axum::{body::Body, extract::State, response::Response};
+use boss_client::CollectionOptions;
+use boss_dockerfile::{Dockerfile, Options, Patterns, Planned};
+use boss_proto::{image::Reference, quantity::Bytes, v1};
+use futures_util::{FutureExt, StreamExt};
+use http::HeaderMap;
+use serde_json::json;
+
+use super::{
+    names, registry,
+    store::BuildGuard,
+    upload::{self, Archive},
+};
+use crate::{
+    engine::Engine,
+    error::{Error, Result},
+    filters::Filters,
+    request::Params,
+    response,
+};
+
+const IGNORE_FILE: &str = ".dockerignore";
+
+pub(super) async fn build(
+    State(engine): State<Engine>,
+    headers: HeaderMap,
+    params: Params,
+    body: Body,
+) -> Result<Response> {
+    let mut request = match options::request(&engine, &params) {
+        Ok(request) => request,
+        Err(error) => {
+            // Clients read no response until they have sent the whole body.
+            let mut chunks = body.into_data_stream();
+            while let Some(Ok(_)) = chunks.next().await {}
+            return Err(error);
+        }
+    };
+    let path = upload::clean(params.get("dockerfile").unwrap_or("Dockerfile"))
+        .ok_or_else(|| Error::invalid("dockerfile: must be within the build context"))?;
+    // Builds of one repository go to the node that has its files and its cache.
+    let key = params.get("t").and_then(|tag| names::parse(tag).ok());
+    let key = key.as_ref().map_or("", Reference::repository);
+    let upload = upload::start(&engine, key, params.get("platform"))?;
+    let is_document =
+        |file: &str, _: &[u8]| file.eq_ignore_ascii_case(&path) || file == IGNORE_FILE;
+    let mut archive = Archive::receive(upload, body, &is_document).boxed().await?;
+    request.spec.dockerfile = take_dockerfile(&mut archive, &path)?;
+    request.docker_config = registry::build_credentials(&headers, &base_images(&request.spec)?)?;
+    let entries = std::mem::take(&mut archive.entries).into_values().collect();
+    request.spec.context = Some(archive.upload.finish(entries).boxed().await?);
+    let tags = request.spec.tags.clone();
+    let build = BuildGuard::start(&engine, request).boxed().await?;
+    Ok(output::follow(build, tags, params.flag("q")))
+}
+
+/// Reads the Dockerfile. Clients send it and `.dockerignore` even if the context excludes them.
+fn take_dockerfile(archive: &mut Archive, path: &str) -> Result<String> {
+    let text = |path: &str| {
+        let bytes = boss_base::text::normalize(archive.read(path)?.to_vec());
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    let path = if path == "Dockerfile"
+        && archive.file(path).is_none()
+        && archive.file("dockerfile").is_some()
+    {
+        "dockerfile"
+    } else {
+        path
+    };
+    let dockerfile = text(path).ok_or_else(|| match archive.file(path) {
+        Some(_) => Error::invalid(format!("{path} is too large: move scripts into files")),
+        None => Error::invalid(format!("Cannot locate specified Dockerfile: {path}")),
+    })?;
+    let ignored = Patterns::from_dockerignore(&text(IGNORE_FILE).unwrap_or_default());
+    for file in [path, IGNORE_FILE].into_iter().filter(|file| ignored.matches(file)) {
+        archive.entries.remove(file);
+    }
+    Ok(dockerfile)
+}
+
+fn base_images(spec: &v1::BuildSpec) -> Result<Vec<Reference>> {
+    let options = Options {
+        build_args: spec.build_args.clone(),
+        target: spec.target.clone(),
+        ..Default::default()
+    };
+    let planned = Dockerfile::parse(&spec.dockerfile)
+        .and_then(|dockerfile| dockerfile.plan(&options, &BTreeMap::new()))
+        .map_err(|error| Error::invalid(format!("dockerfile parse error: {error}")))?;
+    Ok(match planned {
+        Planned::NeedsImages(images) => {
+            images.iter().filter_map(|image| image.reference.parse().ok()).collect()
+        }
+        Planned::Ready(_) => Vec::new(),
+    })
+}
+
+/// Empties the build cache of the namespace.
+pub(super) async fn prune(State(engine): State<Engine>, params: Params) -> Result<Response> {
+    let limits = ["keep-storage", "reserved-space", "max-used-space", "min-free-space"];
+    options::refuse(&params, &limits, "prune the whole cache")?;
+    if Filters::parse(&params, &[]).is_err() {
+        return Err(Error::unsupported("filters", "prune the whole cache"));
+    }
+    let api = engine.client.api::<v1::BuildCacheEntry>(&engine.namespace);
+    let entries = api.list().boxed().await?.items;
+    engine.client.delete_collection(&api.query(), &CollectionOptions::default()).boxed().await?;
+    let specs = entries.iter().flat_map(|entry| &entry.spec);
+    let bytes: u64 = specs.map(|spec| spec.size.parse::<Bytes>().unwrap_or_default().0).sum();
+    let names: Vec<_> =
+        entries.iter().flat_map(|entry| &entry.metadata).map(|metadata| &metadata.name).collect();
+    Ok(response::ok(&json!({ "CachesDeleted": names, "SpaceReclaimed": bytes })))
+}
