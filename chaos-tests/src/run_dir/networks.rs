@@ -16,6 +16,9 @@ pub(super) fn remove(id: &str) {
         // A bind mount keeps the namespace alive, and it may be in another mount namespace.
         let _ = run_quietly(Command::new("umount").arg("--lazy").arg(namespace.path()));
     }
+    if dir.join("proxy").exists() {
+        let _ = run_quietly(Command::new("umount").arg("--lazy").arg(dir.join("proxy")));
+    }
     let name = format!("boss{short}");
     for table in [name.clone(), format!("{name}_services")] {
         let _ = run_quietly(Command::new("nft").args(["delete", "table", "inet", &table]));

@@ -14,6 +14,7 @@ use boss_client::Client;
 use boss_proto::{credentials, ids::Uid, key::Key, v1};
 use boss_sandbox::{Spec, Workload};
 use futures_util::future::join_all;
+use tokio::sync::Notify;
 
 use super::{
     config_error::ConfigError,
@@ -36,6 +37,8 @@ pub(crate) struct Credentials {
     /// `None` on a node without pod networks.
     networks: Option<Networks>,
     state: Arc<Mutex<State>>,
+    /// Notified when the spec of a pod has changed.
+    changed: Arc<Notify>,
 }
 
 #[derive(Default)]
@@ -49,7 +52,7 @@ struct State {
 impl Credentials {
     /// Creates the set with no pods, and spawns the task that refreshes their values.
     pub(crate) fn start(client: Client, networks: Option<Networks>, tasks: &Tasks) -> Self {
-        let credentials = Self { client, networks, state: Arc::default() };
+        let credentials = Self { client, networks, state: Arc::default(), changed: Arc::default() };
         let (refresher, token) = (credentials.clone(), tasks.token());
         tasks.spawn("credentials", OnExit::Log, async move {
             token.run_until_cancelled(Box::pin(refresher.run())).await;
@@ -67,6 +70,9 @@ impl Credentials {
             None => pod.spec.as_ref().is_some_and(credentials::needs_proxy),
         };
         if is_new {
+            if self.networks.as_ref().is_some_and(|networks| networks.addresses(&uid).is_some()) {
+                self.changed.notify_one();
+            }
             state.pods.insert(uid, pod.clone());
         }
     }
@@ -98,7 +104,9 @@ impl Credentials {
         };
         let config = resolve::config(pod, &self.lock().secrets);
         let login_problem = config.upstream.and_then(|upstream| upstream.problem);
-        if let Some(problem) = config.rules.iter().find_map(|rule| rule.problem.clone()).or(login_problem) {
+        if let Some(problem) =
+            config.rules.iter().find_map(|rule| rule.problem.clone()).or(login_problem)
+        {
             return Err(ConfigError::Proxy(problem));
         }
         if let Workload::Container(container) = &mut spec.workload
@@ -118,7 +126,8 @@ impl Credentials {
     /// Configures the proxy for a pod that has got its network.
     pub(crate) async fn deliver(&self, pod: &v1::Pod) -> Result<(), ConfigError> {
         let uid = resolve::uid(pod);
-        let Some(networks) = self.networks.as_ref().filter(|_| self.lock().pods.contains_key(&uid)) else {
+        let Some(networks) = self.networks.as_ref().filter(|_| self.lock().pods.contains_key(&uid))
+        else {
             return Ok(());
         };
         let failed = |error: std::io::Error| ConfigError::Proxy(error.to_string());
@@ -171,7 +180,9 @@ impl Credentials {
         // The lock keeps an older spec from being written after a newer one.
         let state = self.lock();
         // Until a restarted agent has read the Secrets, the previous agent's file stays.
-        let is_read = |pod: &&v1::Pod| resolve::secrets(pod).iter().all(|key| state.secrets.contains_key(key));
+        let is_read = |pod: &&v1::Pod| {
+            resolve::secrets(pod).iter().all(|key| state.secrets.contains_key(key))
+        };
         let Some(pod) = state.pods.get(uid).filter(is_read) else { return Ok(()) };
         networks.configure_proxy(uid, resolve::config(pod, &state.secrets))
     }
@@ -184,7 +195,7 @@ impl Credentials {
 
     async fn refresh(&self, networks: &Networks) {
         loop {
-            tokio::time::sleep(REFRESH_INTERVAL).await;
+            let _ = tokio::time::timeout(REFRESH_INTERVAL, self.changed.notified()).await;
             let (uids, keys) = self.in_use(networks);
             if let Err(error) = self.fetch(keys).await {
                 tracing::debug!(%error, "cannot refresh a credential; keeping its value");
@@ -202,8 +213,10 @@ impl Credentials {
         let mut state = self.lock();
         let referenced: BTreeSet<Key> = state.pods.values().flat_map(resolve::secrets).collect();
         state.secrets.retain(|key, _| referenced.contains(key));
-        let uids: Vec<Uid> = state.pods.keys().filter(|uid| networks.addresses(uid).is_some()).cloned().collect();
-        let keys: BTreeSet<Key> = uids.iter().flat_map(|uid| resolve::secrets(&state.pods[uid])).collect();
+        let uids: Vec<Uid> =
+            state.pods.keys().filter(|uid| networks.addresses(uid).is_some()).cloned().collect();
+        let keys: BTreeSet<Key> =
+            uids.iter().flat_map(|uid| resolve::secrets(&state.pods[uid])).collect();
         (uids, keys.into_iter().collect())
     }
 

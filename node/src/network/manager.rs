@@ -433,6 +433,7 @@ impl NetworkManager {
         for (_, path) in list_files(&self.dir.join(NETNS_DIR))? {
             netns::remove(&path)?;
         }
+        self.unmount_proxy_files();
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),

@@ -15,10 +15,11 @@ pub mod process;
 pub(super) mod rules;
 mod tunnel;
 
-use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, time::Duration};
+use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, path::Path, time::Duration};
 
 use boss_base::files;
 use boss_proto::{ids::Uid, prefix::SERVICES};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use self::config::{Config, DIRECTORY, Restrictions};
 pub use self::rules::Intercept;
@@ -67,8 +68,7 @@ impl Networks {
             return Ok(());
         }
         let dir = self.0.dir.join(DIRECTORY);
-        files::create_private_directory(&dir)?;
-        // Not synced: the file is only valid for this boot.
+        create_in_memory(&dir)?;
         let temporary = dir.join(format!("{address}-new"));
         fs::write(&temporary, bytes).and_then(|()| fs::rename(&temporary, path))
     }
@@ -93,6 +93,11 @@ impl NetworkManager {
         process::ensure_running(gateway, &self.settings.binary, &self.dir)
     }
 
+    /// Unmounts the proxy's directory, if it is a mount.
+    pub(super) fn unmount_proxy_files(&self) {
+        let _ = unmount(self.dir.join(DIRECTORY), UnmountFlags::DETACH);
+    }
+
     /// Removes the proxy's files for addresses that no pod has. Call it before one is reused.
     pub(super) fn remove_unused_proxy_files(&self) {
         let Ok(entries) = fs::read_dir(self.dir.join(DIRECTORY)) else { return };
@@ -109,6 +114,16 @@ impl NetworkManager {
             }
         }
     }
+}
+
+/// Creates a directory whose files never reach a disk, even if /run is on one.
+fn create_in_memory(dir: &Path) -> io::Result<()> {
+    const TMPFS_MAGIC: i64 = 0x0102_1994;
+    files::create_private_directory(dir)?;
+    if rustix::fs::statfs(dir)?.f_type != TMPFS_MAGIC {
+        mount("tmpfs", dir, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=700")?;
+    }
+    Ok(())
 }
 
 fn address_of(state: &State, uid: &Uid) -> Option<Ipv4Addr> {
