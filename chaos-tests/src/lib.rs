@@ -5,6 +5,7 @@ pub(crate) mod cgroups;
 pub mod clock;
 pub mod cluster;
 pub mod commands;
+pub mod credentials;
 pub mod disk;
 pub mod docker;
 pub mod echo_server;

@@ -12,10 +12,10 @@ use boss_bench::{
     compare,
     scenarios::{
         ContainerLoad, FailoverCause, NetworkLoad, ScaleLoad, SchedulingLoad, measure_builds,
-        measure_claims, measure_commands, measure_compat_apis, measure_containers, measure_docker,
-        measure_failover, measure_forks, measure_idle, measure_kubernetes, measure_networks,
-        measure_pod_start, measure_proxy, measure_scale, measure_scheduling, measure_tunnels,
-        measure_vms, measure_wake, measure_wasm,
+        measure_claims, measure_commands, measure_compat_apis, measure_containers,
+        measure_credentials, measure_docker, measure_failover, measure_forks, measure_idle,
+        measure_kubernetes, measure_networks, measure_pod_start, measure_proxy, measure_scale,
+        measure_scheduling, measure_tunnels, measure_vms, measure_wake, measure_wasm,
     },
     versus::{self, Load},
 };
@@ -216,6 +216,13 @@ enum Benchmark {
         #[arg(long, default_value_t = 1_000)]
         runs: usize,
     },
+    /// Requests through the credential proxy, compared with nginx, and the start of a sandbox with
+    /// a credential. Needs root and `.ci/test-tools long`.
+    Credentials {
+        /// Number of alternating runs of each side.
+        #[arg(long, default_value_t = 5)]
+        rounds: usize,
+    },
     /// Small responses through each server's sandbox proxy, compared with nginx as a reverse proxy.
     /// Needs nginx and wrk.
     Proxy {
@@ -402,6 +409,7 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         Benchmark::Tunnels { open, runs } => {
             text_only(Box::pin(measure_tunnels(spec, open, runs)).await?.to_string())
         }
+        Benchmark::Credentials { rounds } => text_only(measure_credentials(rounds)?),
         Benchmark::Proxy { rounds } => text_only(measure_proxy(spec, rounds).await?),
         Benchmark::Idle { minutes } => {
             text_only(measure_idle(spec, Duration::from_secs(60 * minutes)).await.to_string())

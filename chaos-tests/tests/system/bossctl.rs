@@ -208,7 +208,7 @@ async fn exit_codes_identify_the_error() {
 }
 
 /// Returns a bossctl with a token for this user, without groups, and the path of its context file.
-async fn bossctl_for_user(
+pub(crate) async fn bossctl_for_user(
     cluster: &Cluster,
     admin: &Bossctl,
     name: &str,

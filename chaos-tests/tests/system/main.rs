@@ -92,6 +92,7 @@ mod volumes;
 mod bossctl;
 mod bossctl_safety;
 mod bugs;
+mod credentials;
 mod dev_cluster;
 mod dockerfiles;
 mod e2b;
