@@ -54,6 +54,7 @@ impl Docker {
         let serve = Serve::start(&cluster, &[]).await;
         let [cli, python] = ["bin/docker", "python/bin/python"]
             .map(|name| client(&cluster, &serve, Self::path(name)));
+        cli.succeed(&["pull", IMAGE]).await;
         Self { cli, python, serve, cluster }
     }
 

@@ -231,7 +231,7 @@ pub enum Command {
     PortForward(cp::PortForward),
     /// Print a signed link to an HTTP port of a pod or Service
     Url(url::Url),
-    /// Serve the APIs of E2B, BoxRun and fast-sandbox on this machine
+    /// Serve the APIs of Docker, E2B, BoxRun and fast-sandbox on this machine
     Serve(serve::Serve),
     /// Open the web console in a browser
     Ui(ui::Ui),

@@ -20,6 +20,9 @@ pub struct Serve {
     /// Also listen on a Unix socket; without a path, where BoxRun's SDK looks for one
     #[arg(long, value_name = "PATH")]
     pub socket: Option<Option<PathBuf>>,
+    /// Unix socket of the Docker Engine API [default: ~/.boss/docker.sock]
+    #[arg(long, value_name = "PATH")]
+    pub docker_socket: Option<PathBuf>,
     /// Also accept HTTPS for the ports of sandboxes, with a certificate that is kept in this
     /// directory [default: ~/.boss/serve]
     #[arg(long, value_name = "DIR")]

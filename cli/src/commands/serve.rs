@@ -1,9 +1,9 @@
-//! `bossctl serve`: serves the E2B, BoxRun and fast-sandbox APIs locally until the command exits.
+//! `bossctl serve`: serves the Docker, E2B, BoxRun and fast-sandbox APIs locally until it exits.
 
 use std::{
     fs, io,
     net::SocketAddr,
-    os::unix::fs::{FileTypeExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -70,6 +70,8 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         Some(path) => Some(serve_socket(path, apis.clone(), &tasks).await?),
         None => None,
     };
+    let docker_socket = serve_docker(args.docker_socket, args.class, session, &tasks).await?;
+    let docker = docker_socket.as_ref().map(docker_variables).unwrap_or_default();
     local::serve_tcp(listener, apis, &tasks);
     let certificate = tls.map(|tls| tls.certificate);
     let client = session.client.clone();
@@ -83,11 +85,67 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     terminal::note(&format!("the console is at http://{address}/ui/"));
     terminal::print(&format!(
         "export E2B_API_URL=http://{address}\nexport E2B_SANDBOX_URL=http://{traffic_address}\n\
-         export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n{trust}",
+         export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n{trust}{docker}",
         address.ip(),
         address.port(),
     ));
     wait_for_shutdown(&tasks).await
+}
+
+/// Serves the Docker Engine API. If the default socket is unavailable, as for a second
+/// `bossctl serve`, the other APIs are served without it.
+async fn serve_docker(
+    path: Option<PathBuf>,
+    class: SandboxClass,
+    session: &Session,
+    tasks: &Tasks,
+) -> Result<Option<SocketFile>, Failure> {
+    const HINT: &str = "choose another path: --docker-socket PATH";
+    let is_explicit = path.is_some();
+    let (listener, file) = match bind_docker_socket(path).await {
+        Ok(bound) => bound,
+        Err(reason) if is_explicit => return Err(failed(reason).with_hint(HINT)),
+        Err(reason) => {
+            terminal::note(&format!("the Docker API is not served: {reason}; {HINT}"));
+            return Ok(None);
+        }
+    };
+    let config = boss_docker::Config {
+        client: session.client.clone(),
+        namespace: session.namespace.clone(),
+        class,
+        clock: Arc::new(SystemClock),
+        tasks: tasks.clone(),
+    };
+    boss_docker::serve(listener, config);
+    Ok(Some(file))
+}
+
+async fn bind_docker_socket(path: Option<PathBuf>) -> Result<(UnixListener, SocketFile), String> {
+    let path = match path {
+        Some(path) => std::path::absolute(path).map_err(|error| error.to_string())?,
+        None => {
+            let home = crate::context::boss_home_dir().map_err(|error| error.to_string())?;
+            // Credentials are also stored there. If this fails, binding reports why.
+            let _ = fs::DirBuilder::new().mode(0o700).create(&home);
+            home.join("docker.sock")
+        }
+    };
+    match bind_socket(&path).await {
+        Ok(listener) => Ok((listener, SocketFile(path))),
+        Err(error) => Err(format!("{}: {error}", path.display())),
+    }
+}
+
+/// Returns the shell commands that point Docker clients to the socket. BuildKit's protocol is not
+/// served, and the reaper of Testcontainers would need the socket inside a container.
+fn docker_variables(socket: &SocketFile) -> String {
+    let path = socket.0.display().to_string().replace('\'', r"'\''");
+    format!(
+        "export DOCKER_HOST='unix://{path}'\nexport DOCKER_BUILDKIT=0\n\
+         export TESTCONTAINERS_RYUK_DISABLED=true\nexport TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1\n\
+         export TESTCONTAINERS_CONNECTION_MODE=docker_host\n"
+    )
 }
 
 fn open_tls(directory: Option<PathBuf>, namespace: &str) -> Result<LocalTls, Failure> {

@@ -9,7 +9,7 @@ use boss_base::{
 use boss_client::Client;
 use boss_proto::intent::SandboxClass;
 
-use crate::{containers, events, images, ports};
+use crate::{containers, events, ports};
 
 /// The field manager of all writes.
 pub(crate) const FIELD_MANAGER: &str = "docker";
@@ -39,7 +39,6 @@ pub(crate) struct Shared {
     pub(crate) tasks: Tasks,
     pub(crate) containers: containers::Shared,
     pub(crate) events: events::Shared,
-    pub(crate) images: images::Shared,
     pub(crate) ports: ports::Shared,
 }
 
@@ -53,7 +52,6 @@ impl Shared {
             tasks,
             containers: Default::default(),
             events: Default::default(),
-            images: Default::default(),
             ports: Default::default(),
         }
     }
