@@ -69,6 +69,7 @@ pub use self::{
     read::{Describe, Diff, Events, Exec, Get, Lock, LockGuard, Logs, Selection, Watch, Why},
     run::{
         Attach, ContainerSettings, Inspect, Kill, Ps, Remove as RemovePods, Run, Start, Stop, Top,
+        TopPods,
     },
     schema::Explain,
     secret::{CreateSecret, Secrets},
@@ -148,8 +149,10 @@ pub enum Command {
     /// Restart pods
     Restart(Stop),
     /// Suspend pods, keeping their processes and memory for `resume`
+    #[command(alias = "pause")]
     Suspend(NamedPods),
     /// Resume pods that are suspended
+    #[command(alias = "unpause")]
     Resume(NamedPods),
     /// Postpone the expiry of a pod
     Extend(Extend),
@@ -167,6 +170,9 @@ pub enum Command {
     /// Show CPU and memory usage of pods or nodes
     #[command(subcommand)]
     Top(Top),
+    /// Alias for `top pods`
+    #[command(hide = true)]
+    Stats(TopPods),
     /// Remove pods that are not running, with their files
     Rm(RemovePods),
     /// Show pods in full, as JSON
@@ -358,6 +364,7 @@ impl Command {
                 | Self::Logs(_)
                 | Self::Ps(_)
                 | Self::Top(_)
+                | Self::Stats(_)
                 | Self::Inspect(_)
                 | Self::Events(_)
                 | Self::Doctor(_)

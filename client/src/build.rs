@@ -78,6 +78,9 @@ impl Build {
             let scanned =
                 tokio::task::spawn_blocking(scan).await.expect("the scan does not panic")?;
             let mut upload = ContextUpload::new(client, namespace, &scanned.root.to_string_lossy());
+            if let Some(pod) = spec.template.as_ref().and_then(|template| template.spec.as_ref()) {
+                upload.select_nodes(pod.node_selector.clone());
+            }
             spec.context = Some(Box::pin(upload.send_directory(scanned)).await?);
         }
         let is_generated = name.is_empty();

@@ -67,6 +67,9 @@ pub struct Build {
     /// Sandbox class of the steps
     #[arg(long, value_name = "CLASS", value_parser = ["container", "microvm"])]
     pub class: Option<String>,
+    /// Use only nodes of this platform: linux/amd64 or linux/arm64
+    #[arg(long, value_name = "PLATFORM", value_parser = boss_client::platform::architecture)]
+    pub platform: Option<String>,
     /// RuntimeClass of the steps
     #[arg(long, value_name = "NAME", value_parser = super::not_blank)]
     pub runtime: Option<String>,

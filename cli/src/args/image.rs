@@ -26,6 +26,9 @@ pub struct NodeSelection {
     /// Nodes, separated by commas [default: all ready nodes]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub node: Vec<String>,
+    /// Use only nodes of this platform: linux/amd64 or linux/arm64
+    #[arg(long, value_name = "PLATFORM", value_parser = boss_client::platform::architecture, conflicts_with = "node")]
+    pub platform: Option<String>,
 }
 
 /// The arguments of `bossctl image ls`.

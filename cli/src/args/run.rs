@@ -99,6 +99,9 @@ pub struct Run {
         default_value_if("isolation", ArgPredicate::IsPresent, Some(""))
     )]
     pub class: String,
+    /// Use only nodes of this platform: linux/amd64 or linux/arm64
+    #[arg(long, value_name = "PLATFORM", value_parser = boss_client::platform::architecture)]
+    pub platform: Option<String>,
     /// The pod's provider.
     #[command(flatten)]
     pub provider: super::pool::ProviderOptions,
@@ -207,6 +210,9 @@ pub struct Ps {
     /// Filter by name=TEXT, label=NAME[=VALUE], status=WORD or node=NAME
     #[arg(short, long, value_name = "WHAT=VALUE")]
     pub filter: Vec<String>,
+    /// Format with a Go template, as in Docker: '{{.Names}}', 'table {{.Names}}\t{{.Status}}' or json
+    #[arg(long, value_name = "TEMPLATE")]
+    pub format: Option<crate::output::GoTemplate>,
     /// Across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
@@ -264,14 +270,24 @@ pub struct Kill {
 pub enum Top {
     /// Show CPU and memory usage of pods
     #[command(alias = "pod")]
-    Pods {
-        /// Across all namespaces
-        #[arg(short = 'A', long)]
-        all_namespaces: bool,
-    },
+    Pods(TopPods),
     /// Show CPU and memory usage of nodes, including everything that runs on them
     #[command(alias = "node")]
     Nodes,
+}
+
+/// The arguments of `bossctl top pods` and `bossctl stats`.
+#[derive(Debug, Clone, Args)]
+pub struct TopPods {
+    /// The pods [default: all]
+    #[arg(value_name = "POD", conflicts_with = "all_namespaces")]
+    pub pods: Vec<String>,
+    /// Across all namespaces
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    /// Accepted as in Docker; there is always only one measurement
+    #[arg(long, hide = true)]
+    pub no_stream: bool,
 }
 
 /// The arguments of `bossctl start`.
@@ -311,4 +327,7 @@ pub struct Inspect {
     /// The pods, or KIND/NAME of other objects
     #[arg(required = true, value_name = "POD")]
     pub references: Vec<String>,
+    /// Format with a Go template: '{{.status.podIP}}', or Docker's '{{.State.Status}}'
+    #[arg(short, long, value_name = "TEMPLATE")]
+    pub format: Option<crate::output::GoTemplate>,
 }

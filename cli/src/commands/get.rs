@@ -53,7 +53,7 @@ pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Fai
 }
 
 /// `bossctl inspect`: prints objects as JSON. Names refer to pods unless a kind is given, and the
-/// output is always an array, as scripts written for Docker expect.
+/// default output is an array, as scripts written for Docker expect.
 pub(super) async fn inspect(args: &args::Inspect, session: &Session) -> Result<Exit, Failure> {
     let mut objects = Vec::new();
     let mut first_failure = None;
@@ -67,7 +67,7 @@ pub(super) async fn inspect(args: &args::Inspect, session: &Session) -> Result<E
         match terminal::with_spinner("querying", fetch(&key, session)).await {
             Ok(mut object) => {
                 ManagedFields::Hidden.filter(&mut object);
-                objects.push(manifest::to_value(&object));
+                objects.push(object);
             }
             Err(failure) => {
                 terminal::note(&failure.to_string());
@@ -75,8 +75,25 @@ pub(super) async fn inspect(args: &args::Inspect, session: &Session) -> Result<E
             }
         }
     }
-    terminal::print(&format!("{:#}\n", serde_json::Value::from(objects)));
+    if let Some(template) = args.format.as_ref().filter(|template| !template.is_empty()) {
+        objects.iter().try_for_each(|object| print_formatted(template, object))?;
+    } else {
+        let array: serde_json::Value = objects.iter().map(manifest::to_value).collect();
+        terminal::print(&format!("{array:#}\n"));
+    }
     Ok(first_failure.unwrap_or(Exit::Ok))
+}
+
+fn print_formatted(template: &output::GoTemplate, object: &v1::Object) -> Result<(), Failure> {
+    let mut value = manifest::to_value(object);
+    if let Some(pod) = super::observe::pod_of(object) {
+        super::ps::format::add_docker_fields(pod, &mut value);
+    }
+    let line = template
+        .render(&value)
+        .map_err(|problem| Failure::bad_input("invalid --format", problem))?;
+    terminal::print(&(line + "\n"));
+    Ok(())
 }
 
 /// Returns the format if it prints one table per kind.

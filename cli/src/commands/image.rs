@@ -10,7 +10,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use boss_client::Error;
+use boss_client::{Error, platform::ARCHITECTURE_LABEL};
 use boss_proto::{
     image::Reference,
     quantity::Bytes,
@@ -214,12 +214,16 @@ async fn select_nodes(
     if !selection.node.is_empty() {
         return Ok(selection.node.clone());
     }
-    let listed = session.client.api::<v1::Node>("").list().await;
+    let nodes = session.client.api::<v1::Node>("");
+    let label = selection.platform.as_ref().map(|value| format!("{ARCHITECTURE_LABEL}={value}"));
+    let reason =
+        if label.is_some() { "no node of this platform is Ready" } else { "no node is Ready" };
+    let listed = nodes.list_by(&nodes.query().labels(label.unwrap_or_default())).await;
     let listed = listed.map_err(|error| Failure::from_client("cannot list the nodes", &error))?;
     let ready = listed.items.into_iter().filter(node_is_ready);
     let names: Vec<_> = ready.filter_map(|node| Some(node.metadata?.name)).collect();
     if names.is_empty() {
-        return Err(Failure::new(Exit::Failed, "cannot select a node", "no node is Ready")
+        return Err(Failure::new(Exit::Failed, "cannot select a node", reason)
             .with_hint("bossctl get nodes"));
     }
     Ok(names)

@@ -1,5 +1,7 @@
 //! `bossctl ps`: lists pods in the style of `docker ps`.
 
+pub(super) mod format;
+
 use boss_client::Query;
 use boss_proto::{intent::PodPhase, kind::Kind, v1};
 
@@ -38,6 +40,11 @@ pub(super) async fn run(args: &args::Ps, session: &Session) -> Result<Exit, Fail
         return Ok(Exit::Ok);
     }
     let now = session.now();
+    if let Some(template) = args.format.as_ref().filter(|template| !template.is_empty()) {
+        let text = format::list(template, &pods, now);
+        terminal::print(&text.map_err(|problem| Failure::bad_input("invalid --format", problem))?);
+        return Ok(Exit::Ok);
+    }
     let mut rows: Vec<Vec<String>> = pods.iter().map(|pod| row(pod, now)).collect();
     let mut headers = HEADERS.to_vec();
     if args.all_namespaces {
@@ -242,6 +249,7 @@ mod tests {
         let args = args::Ps {
             all: false,
             quiet: false,
+            format: None,
             filter: vec!["colour=red".to_owned()],
             all_namespaces: false,
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use boss_client::{Error, Query};
 use boss_proto::{
+    key::Key,
     kind::Kind,
     quantity::Amounts,
     v1::{self, object::Body},
@@ -23,15 +24,22 @@ const MEBIBYTE: u64 = 1024 * 1024;
 
 pub(super) async fn run(args: &args::Top, session: &Session) -> Result<Exit, Failure> {
     match args {
-        args::Top::Pods { all_namespaces } => pods(*all_namespaces, session).await,
+        args::Top::Pods(args) => pods(args, session).await,
         args::Top::Nodes => nodes(session).await,
     }
 }
 
-async fn pods(all_namespaces: bool, session: &Session) -> Result<Exit, Failure> {
+pub(super) async fn pods(args: &args::TopPods, session: &Session) -> Result<Exit, Failure> {
+    let all_namespaces = args.all_namespaces;
     let namespace = if all_namespaces { "" } else { &*session.namespace };
     let query = Query::all(Kind::Pod).in_namespace(namespace);
-    let pods = list(&query, session).await?;
+    let mut pods = if args.pods.is_empty() { list(&query, session).await? } else { Vec::new() };
+    for name in &args.pods {
+        let pod = session.client.get(&Key::new(Kind::Pod, namespace, name.as_str())).await;
+        pods.push(
+            pod.map_err(|error| Failure::from_client(format!("cannot get pods/{name}"), &error))?,
+        );
+    }
     let nodes: BTreeSet<String> = pods
         .iter()
         .filter_map(|pod| Some(pod_of(pod)?.spec.as_ref()?.node_name.clone()))
@@ -40,6 +48,7 @@ async fn pods(all_namespaces: bool, session: &Session) -> Result<Exit, Failure> 
     let (responses, exit) = query_usage(nodes, namespace, session).await;
     let mut used: Vec<v1::PodUsage> =
         responses.into_iter().flat_map(|(_, usage)| usage.pods).collect();
+    used.retain(|pod| args.pods.is_empty() || args.pods.contains(&pod.name));
     used.sort_by(|left, right| {
         let cpu = |pod: &v1::PodUsage| pod.usage.as_ref().map_or(0, |usage| usage.cpu_millis);
         cpu(right).cmp(&cpu(left)).then_with(|| left.name.cmp(&right.name))

@@ -138,7 +138,7 @@ fn node_selector(platform: Option<&str>) -> Result<BTreeMap<String, String>> {
         return Ok(BTreeMap::new());
     };
     let architecture = platform::architecture(platform).map_err(Error::invalid)?;
-    Ok([(ARCHITECTURE_LABEL.to_owned(), architecture.to_owned())].into())
+    Ok(platform::node_selector(Some(architecture)))
 }
 
 /// Returns the messages of a progress stream, which also reports errors.

@@ -157,6 +157,7 @@ fn template(args: &args::Build) -> v1::PodTemplateSpec {
             ..Default::default()
         }),
         sandbox_class: args.class.clone().unwrap_or_default(),
+        node_selector: boss_client::platform::node_selector(args.platform.clone()),
         runtime_class_name: args.runtime.clone().unwrap_or_default(),
         ..Default::default()
     };

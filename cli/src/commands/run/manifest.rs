@@ -84,6 +84,7 @@ pub(super) fn pod(args: &args::Run, context: &RunContext<'_>) -> Result<Pod, Fai
     let mut spec = PodSpec {
         // Keep the user's spelling, so that the servers can warn about aliases.
         sandbox_class: if args.rootfs.is_some() { class.to_string() } else { args.class.clone() },
+        node_selector: boss_client::platform::node_selector(args.platform.clone()),
         runtime_class_name: args.provider.runtime.clone().unwrap_or_default(),
         isolation: args.provider.isolation.clone().unwrap_or_default(),
         restart_policy: restart_policy(&args.restart)?.to_string(),
