@@ -1,5 +1,6 @@
 //! Tests the Docker Engine API of `bossctl serve` with the real Docker clients.
 
+mod compose;
 mod containers;
 
 /// The path of a script in this module's directory.

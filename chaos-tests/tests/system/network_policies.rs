@@ -1,5 +1,7 @@
 //! Tests NetworkPolicy enforcement with real traffic on two nodes.
 
+mod groups;
+
 use std::{
     fs,
     net::UdpSocket,
