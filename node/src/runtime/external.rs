@@ -201,9 +201,17 @@ impl Provider for External {
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
         let (isolation, extra_features): (_, &[Feature]) = match &self.engine {
             Engine::Docker(_) => (Isolation::Namespaced, &[]),
-            Engine::Oci(runtime) => {
-                (runtime.isolation(), &[Feature::Snapshots, Feature::Builds, Feature::Credentials])
-            }
+            Engine::Oci(runtime) => (
+                runtime.isolation(),
+                &[
+                    Feature::KeepFiles,
+                    Feature::RestartLimit,
+                    Feature::StartPeriod,
+                    Feature::Snapshots,
+                    Feature::Builds,
+                    Feature::Credentials,
+                ],
+            ),
         };
         let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
         Box::pin(async move {
