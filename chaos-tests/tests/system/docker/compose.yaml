@@ -1,7 +1,7 @@
 # The project of projects.py: `setup` writes a page that `db` serves, and `web` fetches it once and serves it again.
 x-service: &service
   image: localhost/shell
-  init: true
+  stop_grace_period: 1s
 services:
   setup:
     <<: *service
