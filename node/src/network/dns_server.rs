@@ -247,9 +247,6 @@ impl Resolver {
     /// Responds to a query; `None` if the message is not one.
     async fn respond(&self, query: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
         let response = self.resolve(query, client, transport).await;
-        if let Some(response) = &response {
-            super::proxy::answers::record(&self.dir, client, response);
-        }
         response.or_else(|| directory::error_response(query, RCODE::ServerFailure))
     }
 

@@ -96,6 +96,21 @@ pub(super) fn queries(dir: &Path, uid: &Uid) -> Vec<Record> {
     read(&file(dir, uid.as_str(), NAMES))
 }
 
+/// Returns a name that has resolved to `address` for the pod and that `accept` accepts. The proxy
+/// calls this for each connection, so only the lines with that address are parsed.
+pub(super) fn find_name(
+    dir: &Path,
+    pod: IpAddr,
+    address: IpAddr,
+    accept: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let text = fs::read_to_string(file(dir, fs::read_link(link(dir, pod)).ok()?, NAMES)).ok()?;
+    let quoted = format!("\"{address}\"");
+    let lines = text.lines().rev().filter(|line| line.contains(quoted.as_str()));
+    let mut records = lines.filter_map(|line| serde_json::from_str::<Record>(line).ok());
+    Some(records.find(|record| record.address == Some(address) && accept(&record.name))?.name)
+}
+
 fn line(record: &Record) -> String {
     serde_json::to_string(record).expect("a record is serializable") + "\n"
 }

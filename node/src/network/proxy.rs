@@ -4,7 +4,6 @@
 //! Connections reach it by TPROXY, which keeps their destination, so the pod's egress list and
 //! NetworkPolicies filter them as usual. The proxy then connects to that same destination.
 
-pub(super) mod answers;
 pub(crate) mod ca;
 pub(crate) mod config;
 mod connection;
@@ -24,7 +23,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use self::config::{Config, DIRECTORY, Restrictions};
 pub use self::rules::Intercept;
 use super::{
-    Networks, host, is_local_address,
+    Networks, Policy, host, is_local_address,
     manager::{Assignment, NetworkManager, State},
     netlink::{self, Netlink},
 };
@@ -60,7 +59,7 @@ impl Networks {
         let state = self.0.lock();
         let Some(address) = address_of(&state, uid) else { return Ok(()) };
         if let Some(upstream) = &mut config.upstream {
-            upstream.restrictions = restrictions(&state, uid);
+            upstream.restrictions = restrictions(&state, uid, upstream.restrictions.policy.clone());
         }
         let path = config::path(&self.0.dir, address);
         let bytes = serde_json::to_vec(&config)?;
@@ -130,10 +129,11 @@ fn address_of(state: &State, uid: &Uid) -> Option<Ipv4Addr> {
     Some(state.setup.as_ref()?.range.pod(state.assignments.get(uid)?.number).v4)
 }
 
-fn restrictions(state: &State, uid: &Uid) -> Restrictions {
+fn restrictions(state: &State, uid: &Uid, policy: Policy) -> Restrictions {
     let own = state.setup.as_ref().map(|setup| setup.range.prefix());
     let rules = state.network_policies.rules_of(uid.as_str());
     Restrictions {
+        policy,
         cluster: state.others.prefixes().chain(own).chain([SERVICES]).collect(),
         servers: state.servers.api.union(&state.servers.peers).copied().collect(),
         network_policy: rules.and_then(|rules| rules.egress.clone()),

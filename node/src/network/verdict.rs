@@ -21,7 +21,7 @@ use super::{
     rules::{PRIVATE_V4, PRIVATE_V6},
 };
 
-static PRIVATE: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
+pub(super) static PRIVATE: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
     let networks = PRIVATE_V4.split(", ").chain(PRIVATE_V6.split(", "));
     networks.map(|network| network.parse().expect("the constants are CIDRs")).collect()
 });
@@ -102,7 +102,7 @@ impl Reachable {
     }
 }
 
-fn covers(entry: &Entry, destination: Destination) -> bool {
+pub(super) fn covers(entry: &Entry, destination: Destination) -> bool {
     let Entry::Network { address, bits, port } = entry else { return false };
     IpNet::new(*address, *bits).is_ok_and(|network| network.contains(&destination.0))
         && (port.is_none() || *port == destination.1)

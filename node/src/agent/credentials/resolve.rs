@@ -9,7 +9,7 @@ use crate::{
     agent::objects::FetchedObjects,
     network::proxy::{
         ca::fingerprint,
-        config::{Config, Rule, Upstream},
+        config::{Config, Restrictions, Rule, Upstream},
     },
 };
 
@@ -44,7 +44,8 @@ fn placeholder(variable: &str) -> String {
 /// Returns the variables of every container: placeholders, and the paths of the trusted CAs.
 pub(super) fn variables(spec: &v1::PodSpec) -> BTreeMap<String, String> {
     let names = credentials::of(spec).iter().map(|credential| &credential.env);
-    let placeholders = names.filter(|name| !name.is_empty()).map(|name| (name.clone(), placeholder(name)));
+    let placeholders =
+        names.filter(|name| !name.is_empty()).map(|name| (name.clone(), placeholder(name)));
     let paths = trust::VARIABLES.map(|(name, path)| (name.to_owned(), path.to_owned()));
     paths.into_iter().chain(placeholders).collect()
 }
@@ -52,7 +53,8 @@ pub(super) fn variables(spec: &v1::PodSpec) -> BTreeMap<String, String> {
 pub(super) fn config(pod: &v1::Pod, secrets: &FetchedObjects) -> Config {
     let Some(spec) = &pod.spec else { return Config::default() };
     let values = || Values { namespace: namespace(pod), secrets, bytes: 0, problem: None };
-    let ca_key = ca_secret(pod).and_then(|key| secrets.get(&key)?.as_ref()?.get(credentials::CA_KEY));
+    let ca_key =
+        ca_secret(pod).and_then(|key| secrets.get(&key)?.as_ref()?.get(credentials::CA_KEY));
     let aliases = spec.host_aliases.iter().flat_map(|alias| {
         alias.hostnames.iter().filter_map(|name| Some((name.clone(), alias.ip.parse().ok()?)))
     });
@@ -61,7 +63,7 @@ pub(super) fn config(pod: &v1::Pod, secrets: &FetchedObjects) -> Config {
         ca_key: ca_key.map(|key| String::from_utf8_lossy(key).into_owned()).unwrap_or_default(),
         rules: credentials::of(spec).iter().map(|credential| rule(credential, values())).collect(),
         aliases: aliases.collect(),
-        upstream: credentials::upstream_of(spec).map(|proxy| upstream(proxy, values())),
+        upstream: spec.network.as_ref().and_then(|network| upstream(network, values())),
     }
 }
 
@@ -73,7 +75,8 @@ fn rule(credential: &v1::PodCredential, mut values: Values<'_>) -> Rule {
         ..Rule::default()
     };
     if let Some(selector) = &credential.secret_key_ref {
-        rule.placeholder = Some((placeholder(&credential.env), values.get(&selector.name, &selector.key)));
+        rule.placeholder =
+            Some((placeholder(&credential.env), values.get(&selector.name, &selector.key)));
     }
     for header in &credential.headers {
         let mut text = String::new();
@@ -90,10 +93,15 @@ fn rule(credential: &v1::PodCredential, mut values: Values<'_>) -> Rule {
     Rule { problem: values.problem, ..rule }
 }
 
-fn upstream(proxy: &v1::UpstreamProxy, mut values: Values<'_>) -> Upstream {
+fn upstream(network: &v1::Network, mut values: Values<'_>) -> Option<Upstream> {
+    let proxy = network.proxy.as_ref()?;
     let name = &proxy.secret_name;
-    let login = (!name.is_empty()).then(|| (values.get(name, "username"), values.get(name, "password")));
-    Upstream { url: proxy.url.clone(), login, problem: values.problem, ..Upstream::default() }
+    let login =
+        (!name.is_empty()).then(|| (values.get(name, "username"), values.get(name, "password")));
+    let mut restrictions = Restrictions::default();
+    restrictions.policy.egress.clone_from(&network.egress);
+    restrictions.policy.deny.clone_from(&network.deny);
+    Some(Upstream { url: proxy.url.clone(), login, problem: values.problem, restrictions })
 }
 
 /// Looks up the values of one credential, and records why one is unusable.
@@ -116,14 +124,18 @@ impl Values<'_> {
         let secret = self.secrets.get(&Key::new(Kind::Secret, self.namespace, name));
         let secret = secret.and_then(Option::as_ref);
         let secret = secret.ok_or_else(|| format!("Secret {name} does not exist: create it"))?;
-        let value = secret.get(key).ok_or_else(|| format!("Secret {name} has no key {key:?}: add it"))?;
+        let value =
+            secret.get(key).ok_or_else(|| format!("Secret {name} has no key {key:?}: add it"))?;
         self.bytes += value.len();
         if self.bytes > VALUES_BYTES_MAX {
-            return Err(format!("key {key:?} of Secret {name} is too long: a credential has at most {VALUES_BYTES_MAX} bytes"));
+            return Err(format!(
+                "key {key:?} of Secret {name} is too long: a credential has at most {VALUES_BYTES_MAX} bytes"
+            ));
         }
         // A value from a file usually ends with a newline.
         let text = str::from_utf8(value).ok().map(|text| text.trim_end_matches(['\r', '\n']));
         let text = text.filter(|text| !text.contains(char::is_control));
-        text.map(str::to_owned).ok_or_else(|| format!("key {key:?} of Secret {name} must be one line of text"))
+        text.map(str::to_owned)
+            .ok_or_else(|| format!("key {key:?} of Secret {name} must be one line of text"))
     }
 }

@@ -70,6 +70,8 @@ pub(crate) struct Restrictions {
     /// The CIDRs of pods and Services.
     pub(super) cluster: Vec<Prefix>,
     pub(super) servers: Vec<SocketAddr>,
+    /// The pod's egress and deny lists.
+    pub(crate) policy: crate::network::Policy,
     /// The pod's egress rules, if a NetworkPolicy isolates it.
     pub(super) network_policy: Option<AllowList>,
 }

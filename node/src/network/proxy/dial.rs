@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use boss_proto::{credentials, v1::AllowRule};
+use boss_proto::{credentials, egress::Entry, v1::AllowRule};
 use ipnet::IpNet;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -16,15 +16,15 @@ use tokio::{
 };
 
 use super::{
-    answers,
     config::{Restrictions, Source, Upstream},
     process::Proxy,
     rules::PODS_V6,
     tunnel,
 };
 use crate::network::{
-    is_local_address,
+    Policy, egress_log, is_local_address,
     rules::{METADATA_V4, METADATA_V6},
+    verdict::{PRIVATE, covers},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,12 +42,13 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// Whether the node, and not just the sandbox, resolves `host` to the destination.
+    /// Whether the node, and not just the sandbox, resolves `host` to the destination. Its earlier
+    /// answers to the pod count, because many hosts answer differently each time.
     pub(super) async fn leads_to(&self, host: &str) -> bool {
         let address = self.destination.ip();
         let alias = (host.to_owned(), address);
         if self.source.current().is_ok_and(|config| config.aliases.contains(&alias))
-            || self.names().contains(&alias.0)
+            || self.find_name(|name| name == host).is_some()
         {
             return true;
         }
@@ -55,8 +56,8 @@ impl Route {
         resolved.is_ok_and(|mut all| all.any(|resolved| resolved.ip() == address))
     }
 
-    fn names(&self) -> Vec<String> {
-        answers::names_of(&self.proxy.dir, self.pod, self.destination.ip())
+    fn find_name(&self, accept: impl Fn(&str) -> bool) -> Option<String> {
+        egress_log::find_name(&self.proxy.dir, self.pod.into(), self.destination.ip(), accept)
     }
 
     /// Connects to the destination. An upstream proxy is given a name that the pod has resolved
@@ -65,9 +66,12 @@ impl Route {
         let config = self.source.current()?;
         let stream = match &config.upstream {
             Some(upstream) if !upstream.restrictions.is_server(self.destination) => {
-                let names = self.names();
-                let name = names.iter().find(|name| Some(name.as_str()) == server_name);
-                let name = name.or(names.first()).map(String::as_str);
+                let name = server_name.and_then(|wanted| self.find_name(|name| name == wanted));
+                // The pod chooses the bytes of the names that it queries.
+                let name = name.or_else(|| {
+                    self.find_name(|name| boss_proto::labels::check_dns_name(name).is_ok())
+                });
+                let name = name.as_deref();
                 timeout(CONNECT_TIMEOUT, connect_through(upstream, name, self.destination))
                     .await??
             }
@@ -88,8 +92,11 @@ async fn connect_through(
     }
     let (protocol, host, port) =
         credentials::parse_proxy_url(&upstream.url).ok_or(io::ErrorKind::InvalidInput)?;
-    let mut addresses: Vec<SocketAddr> = lookup_host((host, port)).await?.collect();
-    addresses.retain(|address| upstream.restrictions.allows(*address));
+    let mut addresses: Vec<SocketAddr> = lookup_host((host.as_str(), port)).await?.collect();
+    let restrictions = &upstream.restrictions;
+    addresses.retain(|address| {
+        restrictions.allows(*address) && lists_allow(&restrictions.policy, &host, *address)
+    });
     if addresses.is_empty() {
         return Err(io::Error::other(
             "the pod may not connect to the address of spec.network.proxy",
@@ -139,6 +146,18 @@ impl Restrictions {
     }
 }
 
+/// A proxy must not be denied, and one at a private address must be in the egress list.
+fn lists_allow(policy: &Policy, host: &str, address: SocketAddr) -> bool {
+    let matches = |entry: &Entry| match entry {
+        Entry::Host { name, port } => {
+            credentials::host_matches(name, host) && port.is_none_or(|port| port == address.port())
+        }
+        _ => covers(entry, (address.ip(), Some(address.port()))),
+    };
+    let is_private = PRIVATE.iter().any(|network| network.contains(&address.ip()));
+    !policy.denied().iter().any(matches) && (!is_private || policy.targets().iter().any(matches))
+}
+
 fn rule_allows(rule: &AllowRule, address: SocketAddr) -> bool {
     let contains =
         |cidr: &String| parse_network(cidr).is_some_and(|network| network.contains(&address.ip()));
@@ -163,11 +182,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_private_upstream_proxy_must_be_listed_and_a_denied_one_is_refused() {
+        for (egress, deny, address, expected) in [
+            ("a.example", "", "192.0.2.1:1", true),
+            ("internet", "192.0.2.0/24", "192.0.2.1:1", false),
+            ("internet", "", "10.0.0.1:1", false),
+            ("proxy.example:1", "", "10.0.0.1:1", true),
+        ] {
+            let policy = Policy {
+                egress: vec![egress.into()],
+                deny: vec![deny.into()],
+                ..Policy::default()
+            };
+            assert_eq!(lists_allow(&policy, "proxy.example", address.parse().unwrap()), expected);
+        }
+    }
+
+    #[test]
     fn an_upstream_proxy_cannot_be_at_an_address_that_is_closed_to_the_pod() {
         let mut restrictions = Restrictions {
             cluster: vec!["10.208.0.0/22".parse().unwrap()],
             servers: vec!["192.0.2.7:7443".parse().unwrap()],
-            network_policy: None,
+            ..Restrictions::default()
         };
         for address in [
             "127.0.0.1:1",
