@@ -2,6 +2,7 @@
 
 mod compose;
 mod containers;
+mod images;
 
 /// The path of a script in this module's directory.
 fn script(name: &str) -> String {
