@@ -8,6 +8,7 @@ use boss_proto::{builds, image::Reference, lifetime, snapshots, v1};
 
 use super::{config, names};
 use crate::{
+    container::API_LABEL,
     engine::Engine,
     error::{Error, Result},
     ids,
@@ -31,8 +32,10 @@ pub(super) struct Tag {
     pub(super) name: Reference,
     /// The name by digest, if the image was pulled under this name.
     pub(super) pinned: Option<Reference>,
+    /// Whether a Docker client has created it.
+    pub(super) is_from_docker: bool,
     is_public: bool,
-    snapshot: String,
+    pub(super) snapshot: String,
 }
 
 impl Tag {
@@ -43,10 +46,18 @@ impl Tag {
         let pinned = pulled.digest.parse().ok().map(|digest| name.at(digest));
         let name =
             pinned.clone().filter(|pinned| names::stored(pinned) == spec.image).unwrap_or(name);
-        Some(Self { name, pinned, is_public: pulled.public, snapshot: spec.snapshot_name })
+        let is_from_docker =
+            tag.metadata?.labels.get(API_LABEL.0).is_some_and(|api| api == API_LABEL.1);
+        Some(Self {
+            name,
+            pinned,
+            is_from_docker,
+            is_public: pulled.public,
+            snapshot: spec.snapshot_name,
+        })
     }
 
-    async fn list(engine: &Engine) -> Result<Vec<Self>> {
+    pub(super) async fn list(engine: &Engine) -> Result<Vec<Self>> {
         let tags = engine.client.api::<v1::ImageTag>(&engine.namespace);
         Ok(Box::pin(tags.list()).await?.items.into_iter().filter_map(Self::of).collect())
     }
@@ -181,6 +192,7 @@ impl Image {
                 Error::invalid(format!("cannot tag an image as {name}: use NAME[:TAG]"))
             })?;
         new.spec.get_or_insert_default().pulled.clone_from(&pulled);
+        new.metadata.get_or_insert_default().labels = tag_labels();
         let object = new.metadata.get_or_insert_default().name.clone();
         let tags = engine.client.api::<v1::ImageTag>(&engine.namespace);
         let is_current = |spec: &v1::ImageTagSpec| {
@@ -224,6 +236,10 @@ impl Image {
     pub(super) fn annotation(&self, key: &str) -> &str {
         self.metadata.annotations.get(key).map_or("", String::as_str)
     }
+}
+
+pub(super) fn tag_labels() -> BTreeMap<String, String> {
+    [(API_LABEL.0.to_owned(), API_LABEL.1.to_owned())].into()
 }
 
 /// Turns a missing object into `None`.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use boss_client::DeleteOptions;
-use boss_proto::{snapshots, v1};
+use boss_proto::{builds::Phase, snapshots, v1};
 use serde_json::{Value, json};
 
 use super::{
@@ -82,11 +82,23 @@ pub(super) async fn remove(engine: &Engine, text: &str, params: &Params) -> Resu
         return Err(Error::conflict(format!("conflict: unable to delete {text} {reason}")));
     }
     let mut report = untag(engine, &image, &image.tags).await?;
-    // An image that is still in use expires after its last pod.
-    if image.is_built && !usage.includes(&image) {
+    // An image that is kept here expires once nothing uses it.
+    if image.is_built
+        && !usage.includes(&image)
+        && (named.is_empty() || !may_be_reused(engine, &image).await?)
+    {
         report.push(delete(engine, &image).await?);
     }
     Ok(response::ok(&json!(report)))
+}
+
+/// Whether another build has just tagged the image, or still may: equal builds share one snapshot.
+async fn may_be_reused(engine: &Engine, image: &Image) -> Result<bool> {
+    let builds = engine.client.api::<v1::Build>(&engine.namespace);
+    let builds = Box::pin(builds.list()).await?.items;
+    let tags = Tag::list(engine).await?;
+    Ok(builds.iter().any(|build| Phase::of(build) == Phase::Running)
+        || tags.iter().any(|tag| tag.snapshot == image.metadata.name))
 }
 
 pub(super) async fn prune(engine: &Engine, params: &Params) -> Result<Response> {
@@ -94,8 +106,10 @@ pub(super) async fn prune(engine: &Engine, params: &Params) -> Result<Response> 
     let includes_tagged = describe::dangling(&filters)? == Some(false);
     let mut images = describe::filtered(engine, &filters).await?;
     let usage = Usage::read(engine).await?;
+    // Workloads and E2B templates may depend on the names that other clients have given.
+    let is_prunable = |tag: &Tag| includes_tagged && tag.is_from_docker;
     images.retain(|image| {
-        image.is_built && !usage.includes(image) && (includes_tagged || image.tags.is_empty())
+        image.is_built && !usage.includes(image) && image.tags.iter().all(is_prunable)
     });
     let mut report = Vec::new();
     for image in &images {

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     engine::Engine,
     error::{Error, Result},
-    images::{names, store},
+    images::{catalog, names, store},
     request::{self, Params},
 };
 
@@ -42,6 +42,7 @@ pub(super) fn request(engine: &Engine, params: &Params) -> Result<Box<BuildReque
         spec.tags.push(names::familiar(&names::parse(tag)?));
     }
     spec.ttl_seconds_after_finished = spec.tags.is_empty().then_some(store::UNTAGGED_TTL_SECONDS);
+    spec.tag_labels = catalog::tag_labels();
     spec.build_args = string_map(params, "buildargs")?;
     spec.image_labels = string_map(params, "labels")?;
     params.get("target").unwrap_or_default().clone_into(&mut spec.target);
