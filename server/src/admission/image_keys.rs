@@ -46,6 +46,8 @@ fn satisfies(keys: &[String], required: &[String]) -> bool {
 
 /// Returns the base64 of each key. Other text becomes a key that verifies nothing.
 fn split_pem(pem: &str) -> Vec<String> {
+    // Editors on Windows start each file with a byte order mark.
+    let pem = pem.replace('\u{feff}', "");
     let blocks = pem.trim().split_terminator("-----END PUBLIC KEY-----");
     blocks
         .map(|block| block.trim().trim_start_matches("-----BEGIN PUBLIC KEY-----"))
@@ -93,7 +95,10 @@ impl AdmissionContext<'_> {
         let required = required(self.view, &key.namespace);
         let stored = old.and_then(|old| old.spec.as_ref());
         // The build has verified its base images. A step has no keys, so its snapshots are not trusted.
-        if stored.is_none() && metadata.annotations.contains_key(STEP_ANNOTATION) {
+        if stored.is_none()
+            && metadata.annotations.contains_key(STEP_ANNOTATION)
+            && images(spec).iter().all(|(_, image)| snapshots::name_of(image).is_some())
+        {
             return spec.image_keys.clear();
         }
         if stored.is_none() && !spec.image_keys.is_empty() && spec.image_keys != required {

@@ -126,6 +126,43 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_tenant_can_neither_remove_the_keys_nor_pose_as_a_build_step() {
+        let test = Box::pin(Fixture::start()).await;
+        let file = test.cosign.home().join("ours.pub");
+        let pem = fs::read_to_string(&file).expect("the key exists").replace('\n', "\r\n");
+        fs::write(file, format!("\u{feff}{pem}")).expect("the file is writable");
+        test.require("ours").await;
+        let binding = "apiVersion: boss.dev/v1\nkind: RoleBinding\nmetadata: {name: tenant}\n\
+                       roleRef: {kind: ClusterRole, name: admin}\nsubjects: [{kind: User, name: ann}]";
+        assert_eq!(test.bossctl.run_with_input(&["apply", "-f", "-"], binding).await.code, 0);
+        let key = boss_proto::key::Key::cluster(boss_proto::kind::Kind::Namespace, "default");
+        let patch = serde_json::json!({"metadata": {"annotations": null}});
+        let tenant = test.cluster.user_client("ann", 1);
+        let refused = tenant.patch(&key, &patch, &Default::default()).await;
+        assert!(matches!(refused, Err(boss_client::Error::Forbidden(_))), "{refused:?}");
+
+        let step = "annotations: {boss.dev/build-step: x}}, spec: {containers: [{name: main, image: snapshot.boss.dev/built}]}";
+        let process = "spec: {sandboxClass: process, containers: [{name: main, command: [sleep]}]}";
+        for (file, fields) in [
+            ("process", format!("kind: Pod, metadata: {{name: process}}, {process}")),
+            ("pod", format!("kind: Pod, metadata: {{name: step, {step}")),
+            (
+                "pool",
+                format!(
+                    "kind: SandboxPool, metadata: {{name: steps}}, spec: {{template: {{metadata: {{{step}}}}}"
+                ),
+            ),
+        ] {
+            let manifest = format!("---\n{{apiVersion: boss.dev/v1, {fields}}}");
+            fs::write(test.bossctl.home().join(file), manifest).expect("the file is writable");
+        }
+        test.refuse("apply -f process", REQUIRED).await;
+        test.refuse("apply -f pod", "build controller only").await;
+        test.succeed("apply -f pool").await;
+        test.refuse("run -d --pool steps", "build controller only").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_signature_covers_one_digest_and_an_attestation_is_no_signature() {
         let test = Box::pin(Fixture::start()).await;
         let attested = test.push("attested").await;
