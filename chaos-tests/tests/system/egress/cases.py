@@ -50,9 +50,17 @@ def reaches(box, host):
     return box.run(f"echo hello | busybox nc {host} {ECHO}", timeout=60).stdout == "hello\n"
 
 
+async def open_with_own_token(config, name):
+    """Uses the SDK's transport, because a sandbox token cannot even get a handle."""
+    target = {"namespace": "default", "name": name}
+    signed = await boss_sdk.AsyncClient()._transport.read("Tokens/CreateForSandbox", **target)
+    own = boss_sdk.AsyncClient(dataclasses.replace(config, token=signed.token.token))
+    await own._transport.read("Sandboxes/UpdateNetwork", sandbox=target, update_mask=["egress"])
+
+
 class Case(unittest.TestCase):
     def create(self, image=SHELL, **options):
-        return self.enterContext(boss_sdk.Sandbox.create(image, network="nat", **options))
+        return self.enterContext(boss_sdk.Sandbox(image, network="nat", **options))
 
     def connect(self, box, host):
         connection = box.start(["busybox", "nc", host, str(ECHO)], stdin=True, timeout=120)
@@ -130,6 +138,7 @@ class Rules(Case):
         seen = boss_sdk.Sandbox.get(box.name, client=boss_sdk.Client(config))
         self.assertEqual(seen.egress_log(), [])
         self.assertRaisesRegex(boss_sdk.PermissionDenied, "update", seen.update_network, egress=["internet"])
+        self.assertRaisesRegex(boss_sdk.PermissionDenied, "sandbox token", asyncio.run, open_with_own_token(config, box.name))
         for deny in [["a.test:80"], ["internet"], ["a b"], [A] * 1025]:
             self.assertRaisesRegex(boss_sdk.ApiError, "spec.network.deny", box.update_network, egress=["internet"], deny=deny)
         self.assertFalse(reaches(box, A))
@@ -201,6 +210,7 @@ class Clients(Case):
             [fork] = box.fork(count=1)
             updated = e2b.Secret.update(named.secret_id, "second")
             self.assertEqual((updated.version, updated.metadata), (2, {"team": "a"}))
+            self.assertRaisesRegex(e2b.SandboxException, "b.test", box.update_network, {"rules": {"b.test": []}})
             box.update_network({})
             box.update_network(rules(e2b.Secret.fill(hidden)))
             self.assertEqual(received(box), "other")

@@ -133,7 +133,13 @@ pub(super) async fn update(call: &RestRequest, id: &str, body: Body) -> Reply {
         proxy: Some(network.proxy),
         annotations: [(RECORD_ANNOTATION.to_owned(), json!(found.record).to_string())].into(),
     };
-    Box::pin(found.sandbox.update_network(update)).await?;
+    if let Err(error) = Box::pin(found.sandbox.update_network(update)).await {
+        // After any other error, the pod may refer to the new Secret.
+        if matches!(error.api(), Some(ApiError::Invalid { .. } | ApiError::Forbidden(_))) {
+            found.record.network.change_owners(call, &[], Some(id)).await?;
+        }
+        return Err(error.into());
+    }
     previous.change_owners(call, &[], Some(id)).await?;
     Ok(body::empty(StatusCode::NO_CONTENT))
 }
