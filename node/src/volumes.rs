@@ -44,6 +44,8 @@ pub enum Content {
         medium: Medium,
         /// The size limit.
         bytes_max: Option<u64>,
+        /// The mount options of a tmpfs, which admission has validated.
+        options: Vec<String>,
     },
     /// A set of files that is replaced atomically when it changes.
     Files {
@@ -158,9 +160,9 @@ impl Volumes {
                 host_path::check(path, *kind)?;
                 Ok(path.clone())
             }
-            Content::Empty { medium, bytes_max } => {
+            Content::Empty { medium, bytes_max, options } => {
                 let dir = self.prepare_path(pod, name, *medium)?;
-                empty::create(&dir, *medium, *bytes_max)?;
+                empty::create(&dir, *medium, *bytes_max, options)?;
                 if let Some(group) = group {
                     empty::apply_fs_group(&dir, group).map_err(fs_group_error)?;
                 }
@@ -185,7 +187,7 @@ impl Volumes {
         volumes: &[(String, Content)],
     ) -> SizeLimitExceeded {
         let limited = volumes.iter().filter_map(|(name, content)| {
-            let Content::Empty { medium, bytes_max: Some(bytes_max) } = content else {
+            let Content::Empty { medium, bytes_max: Some(bytes_max), .. } = content else {
                 return None;
             };
             let dir = self.path(pod, name, *medium)?;

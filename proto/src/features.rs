@@ -48,6 +48,8 @@ words! {
         EphemeralContainers = "ephemeralContainers",
         /// emptyDir volumes, which the containers of a pod share.
         EmptyDir = "volumes.emptyDir",
+        /// Mount options of emptyDir volumes in memory.
+        TmpfsOptions = "volumes.emptyDir.mountOptions",
         /// hostPath volumes.
         HostPath = "volumes.hostPath",
         /// ConfigMap volumes.
@@ -413,8 +415,10 @@ fn collect_from_volume(
         downward_api,
         persistent_volume_claim,
     } = volume;
+    let has_options = empty_dir.as_ref().is_some_and(|source| !source.mount_options.is_empty());
     for (is_used, feature, name) in [
         (empty_dir.is_some(), Feature::EmptyDir, "emptyDir"),
+        (has_options, Feature::TmpfsOptions, "emptyDir.mountOptions"),
         (host_path.is_some(), Feature::HostPath, "hostPath"),
         (config_map.is_some(), Feature::ConfigMaps, "configMap"),
         (secret.is_some(), Feature::Secrets, "secret"),

@@ -125,9 +125,13 @@ fn add_to_pod(spec: &mut v1::PodSpec, path: &str, mount: &Mount) -> Result<()> {
             };
             target.mount_propagation = propagation.to_owned();
         }
-        Source::Tmpfs { bytes } => {
+        Source::Tmpfs { bytes, options } => {
             let size_limit = if *bytes == 0 { String::new() } else { bytes.to_string() };
-            volume.empty_dir = Some(v1::EmptyDirVolume { medium: "Memory".to_owned(), size_limit });
+            volume.empty_dir = Some(v1::EmptyDirVolume {
+                medium: "Memory".to_owned(),
+                size_limit,
+                mount_options: options.clone(),
+            });
         }
     }
     target.name.clone_from(&volume.name);
@@ -203,11 +207,15 @@ fn prefer_node_of_project(container: &mut Container) {
 
 /// Deletes the anonymous volumes of a removed container, unless other containers mount them.
 pub(crate) async fn remove_anonymous(engine: &Engine, container: &Container) -> Result<()> {
-    for mount in recorded(container).values() {
-        let Some(settings) = mount.volume().filter(|settings| settings.is_anonymous()) else {
-            continue;
-        };
-        let users = volumes::users(engine).await?.remove(&settings.name).unwrap_or_default();
+    let mounts = recorded(container);
+    let mut anonymous: Vec<_> = mounts.values().filter_map(Mount::volume).collect();
+    anonymous.retain(|settings| settings.is_anonymous());
+    if anonymous.is_empty() {
+        return Ok(());
+    }
+    let mut users = volumes::users(engine).await?;
+    for settings in anonymous {
+        let users = users.remove(&settings.name).unwrap_or_default();
         if users.iter().all(|id| *id == container.id)
             && let Some(volume) = Volume::find(engine, &settings.name).await?
         {

@@ -158,7 +158,7 @@ impl PodVolumes {
         }
         if shares_memory(pod) {
             let bytes_max = Some(SHARED_MEMORY_BYTES);
-            let content = Content::Empty { medium: Medium::Memory, bytes_max };
+            let content = Content::Empty { medium: Medium::Memory, bytes_max, options: Vec::new() };
             contents.push((SHARED_MEMORY_VOLUME.to_owned(), content));
         }
         Ok(contents)

@@ -99,7 +99,8 @@ const FEATURES: &[Feature] = &[
 ];
 /// The features that a rootless agent lacks: in a user namespace it can neither mount the host's
 /// `/proc` nor propagate mounts to the host.
-const ROOT_FEATURES: &[Feature] = &[Feature::HostPid, Feature::MountPropagation];
+const ROOT_FEATURES: &[Feature] =
+    &[Feature::HostPid, Feature::MountPropagation, Feature::TmpfsOptions];
 
 /// The container provider.
 pub(super) struct ContainerProvider {

@@ -22,7 +22,12 @@ const STICKY: u32 = 0o1000;
 const SETGID: u32 = 0o2000;
 
 /// Creates the directory once. It keeps its files, and the owner and mode that an image or a program has given it.
-pub(super) fn create(dir: &Path, medium: Medium, bytes_max: Option<u64>) -> io::Result<()> {
+pub(super) fn create(
+    dir: &Path,
+    medium: Medium,
+    bytes_max: Option<u64>,
+    options: &[String],
+) -> io::Result<()> {
     let is_new = !dir.exists();
     claimed::create(dir)?;
     if medium == Medium::Memory && !is_mounted(dir)? {
@@ -30,7 +35,7 @@ pub(super) fn create(dir: &Path, medium: Medium, bytes_max: Option<u64>) -> io::
             // Set the mode here too, in case the agent cannot mount a tmpfs.
             fs::set_permissions(dir, Permissions::from_mode(WORLD_WRITABLE | STICKY))?;
         }
-        mount_memory(dir, bytes_max)?;
+        mount_memory(dir, bytes_max, options)?;
     }
     Ok(())
 }
@@ -48,16 +53,22 @@ pub(super) fn apply_fs_group(dir: &Path, group: u32) -> io::Result<()> {
 
 /// Mounts a tmpfs, which enforces the size limit. An agent that may not mount uses the plain
 /// directory, which is also in memory, and measures its usage instead.
-fn mount_memory(dir: &Path, bytes_max: Option<u64>) -> io::Result<()> {
+fn mount_memory(dir: &Path, bytes_max: Option<u64>, extra: &[String]) -> io::Result<()> {
     let mut options = format!("mode={:o}", WORLD_WRITABLE | STICKY);
     if let Some(bytes_max) = bytes_max {
         // The kernel treats size 0 as unlimited.
         options.push_str(&format!(",size={}", bytes_max.max(1)));
     }
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    for option in extra {
+        match option.as_str() {
+            "noexec" => flags |= MountFlags::NOEXEC,
+            option => options.extend([",", option]),
+        }
+    }
     let options = std::ffi::CString::new(options)?;
-    let flags = MountFlags::NOSUID | MountFlags::NODEV;
     match mount("tmpfs", dir, "tmpfs", flags, options.as_c_str()) {
-        Err(Errno::PERM | Errno::ACCESS) => Ok(()),
+        Err(Errno::PERM | Errno::ACCESS) if extra.is_empty() => Ok(()),
         mounted => Ok(mounted?),
     }
 }

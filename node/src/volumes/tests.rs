@@ -88,7 +88,7 @@ fn empty_volumes_keep_what_is_written_until_the_pod_is_gone() {
     let env = fixture();
     let uid = Uid::from("u");
     for medium in [Medium::Disk, Medium::Memory] {
-        let content = Content::Empty { medium, bytes_max: Some(1 << 20) };
+        let content = Content::Empty { medium, bytes_max: Some(1 << 20), options: Vec::new() };
         let name = format!("{medium:?}").to_lowercase();
         let put = || env.volumes.put(&uid, &name, &content, None).unwrap();
         fs::write(put().join("file"), "kept").unwrap();
@@ -105,7 +105,7 @@ fn empty_volumes_keep_what_is_written_until_the_pod_is_gone() {
 #[test]
 fn volumes_of_pods_deleted_while_the_agent_was_down_are_swept() {
     let env = fixture();
-    let content = Content::Empty { medium: Medium::Memory, bytes_max: None };
+    let content = Content::Empty { medium: Medium::Memory, bytes_max: None, options: Vec::new() };
     let [existing_volume, deleted] = ["stays", "went"].map(|uid| {
         let uid = Uid::from(uid);
         env.volumes.put(&uid, "v", &files(&[("a", "1")]), None).unwrap();
@@ -124,7 +124,8 @@ fn memory_volume_size_is_limited_by_its_tmpfs() {
         return boss_base::skip::missing("requires root");
     }
     let env = fixture();
-    let content = Content::Empty { medium: Medium::Memory, bytes_max: Some(64 << 10) };
+    let content =
+        Content::Empty { medium: Medium::Memory, bytes_max: Some(64 << 10), options: Vec::new() };
     let dir = env.volumes.put(&Uid::from("u"), "v", &content, None).unwrap();
     let error = fs::write(dir.join("much"), vec![0; 128 << 10]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
@@ -140,7 +141,7 @@ fn fs_group_is_applied_to_new_volumes() {
     } else {
         rustix::process::getegid().as_raw()
     };
-    let content = Content::Empty { medium: Medium::Disk, bytes_max: None };
+    let content = Content::Empty { medium: Medium::Disk, bytes_max: None, options: Vec::new() };
     let empty = env.volumes.put(&uid, "v", &content, Some(group)).unwrap();
     let metadata = fs::metadata(&empty).unwrap();
     assert_eq!((metadata.gid(), metadata.mode() & 0o7777), (group, 0o2777));
@@ -220,7 +221,7 @@ fn claim_files_and_their_modes_outlive_pods_and_agents() {
 #[test]
 fn an_empty_dir_keeps_the_mode_that_it_was_given_when_its_container_restarts() {
     let env = fixture();
-    let content = Content::Empty { medium: Medium::Disk, bytes_max: None };
+    let content = Content::Empty { medium: Medium::Disk, bytes_max: None, options: Vec::new() };
     let put = || env.volumes.put(&Uid::from("u"), "data", &content, None).unwrap();
     fs::set_permissions(put(), fs::Permissions::from_mode(0o700)).unwrap();
     assert_eq!(fs::metadata(put()).unwrap().mode() & 0o7777, 0o700);

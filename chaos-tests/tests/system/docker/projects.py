@@ -81,6 +81,10 @@ class Basics(unittest.TestCase):
             rows = Path(host, "new/sizes").read_text().splitlines()[1:]
         self.assertEqual([row.split()[1] for row in rows], ["3072", "5120"])
 
+    def test_a_tmpfs_has_its_options(self) -> None:
+        script = "busybox stat -c %u:%a /t; busybox cp /bin/busybox /t; /t/busybox"
+        self.assertRegex(run(f"exec 2>&1; {script}", tmpfs={"/t": "rw,noexec,uid=7,mode=750"}), "7:750\n.*denied")
+
     def test_events_report_a_run_in_order_both_live_and_afterwards(self) -> None:
         actions = ["create", "start", "die", "destroy"]
         filters = {"label": "watched", "event": actions}
@@ -133,4 +137,6 @@ class Projects(unittest.TestCase):
 
 
 if __name__ == "__main__":
+    if not client.images.list(IMAGE):
+        client.images.pull(IMAGE)
     unittest.main()

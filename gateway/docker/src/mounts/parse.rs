@@ -42,6 +42,7 @@ pub(super) enum Source {
     /// A size of 0 means no limit.
     Tmpfs {
         bytes: u64,
+        options: Vec<String>,
     },
 }
 
@@ -105,7 +106,7 @@ impl HostConfig {
             }
         }
         if ![0, SHM_BYTES_DEFAULT].contains(&self.shm_size) {
-            let source = Source::Tmpfs { bytes: self.shm_size };
+            let source = Source::Tmpfs { bytes: self.shm_size, options: Vec::new() };
             mounts.entry("/dev/shm".to_owned()).or_insert(Mount { source, read_only: false });
         }
         Ok(mounts)
@@ -137,9 +138,6 @@ impl MountRequest {
                 return Err(Error::unsupported(format!("BindOptions.{name}"), "remove it"));
             }
         }
-        if ![0, TMPFS_MODE].contains(&self.tmpfs_options.mode) {
-            return Err(Error::unsupported("TmpfsOptions.Mode", "use the default, 1777"));
-        }
         let VolumeOptions { no_copy, subpath, labels, driver_config } = &self.volume_options;
         let source = match self.r#type.as_str() {
             "volume" => {
@@ -159,7 +157,11 @@ impl MountRequest {
                     .to_owned(),
                 create: self.bind_options["CreateMountpoint"] == true,
             },
-            "tmpfs" => Source::Tmpfs { bytes: self.tmpfs_options.size_bytes },
+            "tmpfs" => {
+                let TmpfsOptions { size_bytes, mode } = self.tmpfs_options;
+                let mode = (![0, TMPFS_MODE].contains(&mode)).then(|| format!("mode={mode:o}"));
+                Source::Tmpfs { bytes: size_bytes, options: Vec::from_iter(mode) }
+            }
             other => {
                 return Err(Error::unsupported(
                     format!("the mount type {other:?}"),
@@ -202,23 +204,21 @@ fn parse_bind(text: &str) -> Result<(&str, Mount)> {
     Ok((target, mount))
 }
 
-fn parse_tmpfs(options: &str) -> Result<Mount> {
-    let mut mount = Mount { source: Source::Tmpfs { bytes: 0 }, read_only: false };
-    for option in options.split(',') {
+fn parse_tmpfs(text: &str) -> Result<Mount> {
+    let (mut read_only, mut bytes, mut options) = (false, 0, Vec::new());
+    for option in text.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
-            ("ro", "") => mount.read_only = true,
-            ("size", size) => mount.source = Source::Tmpfs { bytes: parse_size(size)? },
-            ("" | "rw" | "exec" | "nosuid" | "nodev", "") | ("mode", "1777" | "01777") => {}
+            ("ro", "") => read_only = true,
+            ("size", size) => bytes = parse_size(size)?,
+            ("" | "rw" | "exec" | "nosuid" | "nodev", "") | ("mode", "1777") => {}
+            ("noexec" | "mode" | "uid" | "gid", _) => options.push(option.to_owned()),
             _ => {
-                let next_step = "remove it; a tmpfs has the options exec,nosuid,nodev,mode=1777";
-                return Err(Error::unsupported(
-                    format!("the HostConfig.Tmpfs option {option:?}"),
-                    next_step,
-                ));
+                let option = format!("the HostConfig.Tmpfs option {option:?}");
+                return Err(Error::unsupported(option, "use ro, size, noexec, mode, uid or gid"));
             }
         }
     }
-    Ok(mount)
+    Ok(Mount { source: Source::Tmpfs { bytes, options }, read_only })
 }
 
 /// Parses a number of bytes with an optional binary unit, such as `64m`.

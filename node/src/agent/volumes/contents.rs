@@ -84,7 +84,11 @@ fn empty_dir_content(pod: &v1::Pod, source: &v1::EmptyDirVolume) -> Result<Conte
         Medium::Memory => memory_limit(pod),
         Medium::Disk => None,
     };
-    Ok(Content::Empty { medium, bytes_max: size_limit.into_iter().chain(pod_limit).min() })
+    Ok(Content::Empty {
+        medium,
+        bytes_max: size_limit.into_iter().chain(pod_limit).min(),
+        options: source.mount_options.clone(),
+    })
 }
 
 fn memory_limit(pod: &v1::Pod) -> Option<u64> {

@@ -175,6 +175,7 @@ fn volumes() -> Vec<Row> {
             VOLUME_SOURCES.map(|source| (source, "any")).into_iter().collect(),
         ),
         row("EmptyDirVolume")
+            .own(&["mountOptions"])
             .types(json!({"sizeLimit": "quantity"}))
             .refused(NOT_YET, json!({"mode": "integer"})),
         row("HostPathVolume").defaults(json!({"type": ""})),

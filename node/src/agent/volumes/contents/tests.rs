@@ -135,7 +135,7 @@ fn a_file_cannot_also_be_a_directory() {
 #[test]
 fn a_memory_volume_is_capped_at_the_pods_memory_limit() {
     let limit = |volume: &str| match resolve_volume(volume) {
-        Ok(Content::Empty { medium, bytes_max }) => (medium, bytes_max),
+        Ok(Content::Empty { medium, bytes_max, .. }) => (medium, bytes_max),
         other => panic!("{other:?}"),
     };
     assert_eq!(limit("emptyDir: {}"), (Medium::Disk, None));

@@ -16,7 +16,10 @@ fn prepared_volumes() -> Vec<PreparedVolume> {
         source: PathBuf::from("/host").join(name),
     };
     vec![
-        volume("data", Content::Empty { medium: Medium::Disk, bytes_max: None }),
+        volume(
+            "data",
+            Content::Empty { medium: Medium::Disk, bytes_max: None, options: Vec::new() },
+        ),
         volume("conf", Content::Files { medium: Medium::Disk, files }),
     ]
 }

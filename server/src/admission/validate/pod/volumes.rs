@@ -22,6 +22,8 @@ const MODE_MAX: u32 = 0o777;
 /// replacement.
 const TOKEN_SECONDS_MIN: u32 = 600;
 
+const TMPFS_OPTIONS_MAX: usize = 4;
+
 pub(super) fn check(volumes: &[Volume], report: &mut Report) {
     for (index, volume) in volumes.iter().enumerate() {
         let field = format!("spec.volumes[{index}]");
@@ -100,6 +102,32 @@ fn check_empty_dir(field: &str, source: &EmptyDirVolume, report: &mut Report) {
     if !source.size_limit.is_empty() {
         let parsed = source.size_limit.parse::<Bytes>().map(|_| ());
         report.check(format!("{field}.sizeLimit"), parsed);
+    }
+    let field = format!("{field}.mountOptions");
+    if !source.mount_options.is_empty() && source.medium != "Memory" {
+        report.add(field, "has no effect on disk", "set the medium to Memory");
+    } else if source.mount_options.len() > TMPFS_OPTIONS_MAX {
+        report.add(
+            field,
+            format!("has more than {TMPFS_OPTIONS_MAX} entries"),
+            "list each option once",
+        );
+    } else if let Some(option) = source.mount_options.iter().find(|text| !is_tmpfs_option(text)) {
+        let hint = "use noexec, mode=OCTAL, uid=NUMBER or gid=NUMBER";
+        report.add(field, format!("{option:?} is not supported"), hint);
+    }
+}
+
+fn is_tmpfs_option(text: &str) -> bool {
+    match text.split_once('=') {
+        Some(("mode", mode)) => {
+            mode.len() <= 5 && u32::from_str_radix(mode, 8).is_ok_and(|mode| mode <= 0o7777)
+        }
+        // The kernel would read a leading zero as octal.
+        Some(("uid" | "gid", id)) => {
+            id.parse::<i32>().is_ok_and(|number| number >= 0 && number.to_string() == id)
+        }
+        _ => text == "noexec",
     }
 }
 
