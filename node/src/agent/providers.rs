@@ -278,7 +278,9 @@ impl Providers {
             let guard = self.network_test_lock.lock().await;
             networks.probe().await;
             drop(guard);
-            let Some(reason) = networks.unavailable_reason() else { return };
+            let Some(reason) = networks.unavailable_reason() else {
+                return networks.remove_unsupported_proxy_features(&mut report.features);
+            };
             if report.healthy {
                 report.reason = format!("no network mode nat: {reason}");
             }

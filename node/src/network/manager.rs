@@ -90,6 +90,8 @@ pub(super) struct NetworkManager {
 pub(super) struct State {
     /// The reason why this node cannot create pod networks, if any.
     pub(super) unavailable_reason: Option<String>,
+    /// Whether the kernel accepted the rules for the proxy in the self-test.
+    pub(super) has_tproxy: bool,
     pub(super) assignments: BTreeMap<Uid, Assignment>,
     /// The last pod that had each number. A pod's blocked connections may be read after it has
     /// exited.

@@ -166,17 +166,22 @@ pub(super) fn self_test(shared: &NetworkManager) -> io::Result<()> {
     let range = Range::parse("10.0.0.0/24").expect("the range is valid");
     let name = "boss".to_owned();
     let host = Host::set_up(&name, range, None)?;
+    let proxied = super::Policy { intercept: super::proxy::Intercept::All, ..Default::default() };
     let rules = Rules {
         name,
         range,
         dns_port: 53,
         api: BTreeSet::new(),
         peers: BTreeSet::new(),
-        policies: BTreeMap::new(),
+        policies: BTreeMap::from([(1, proxied)]),
         ports: Vec::new(),
         others: Peers::default(),
     };
-    host::load_ruleset(&rules.text())?;
+    let has_tproxy = host::load_ruleset(&rules.text()).is_ok();
+    shared.lock().has_tproxy = has_tproxy;
+    if !has_tproxy {
+        host::load_ruleset(&Rules { policies: BTreeMap::new(), ..rules }.text())?;
+    }
     let pin = shared.dir.join("trial");
     // An interrupted self-test may have left its file.
     netns::remove(&pin)?;

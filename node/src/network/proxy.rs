@@ -17,7 +17,7 @@ mod tunnel;
 use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, path::Path, time::Duration};
 
 use boss_base::files;
-use boss_proto::{ids::Uid, prefix::SERVICES};
+use boss_proto::{features::Feature, ids::Uid, prefix::SERVICES};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use self::config::{Config, DIRECTORY, Restrictions};
@@ -31,6 +31,15 @@ use super::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Networks {
+    /// Removes the proxy's features from a provider's if the kernel lacks TPROXY. One pod that
+    /// needed it would make the kernel reject the rules of all pods.
+    pub(crate) fn remove_unsupported_proxy_features(&self, features: &mut Vec<String>) {
+        if !self.0.lock().has_tproxy {
+            let unsupported = [Feature::Credentials.as_str(), Feature::UpstreamProxy.as_str()];
+            features.retain(|name| !unsupported.contains(&name.as_str()));
+        }
+    }
+
     /// Starts the proxy unless it is running.
     pub(crate) async fn start_proxy(&self) -> io::Result<()> {
         let Some(range) = self.pod_cidr() else { return Ok(()) };
