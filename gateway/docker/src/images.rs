@@ -12,6 +12,7 @@ mod registry;
 mod remove;
 mod save;
 mod store;
+mod trust;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde_json::{Value, json};
 
 use self::catalog::Image;
+pub(crate) use self::trust::ChosenBy;
 use crate::{
     engine::Engine,
     error::{Error, Result},
@@ -82,6 +84,7 @@ pub(crate) struct Resolved {
     pub(crate) id: String,
     /// The `Config` of the image.
     pub(crate) config: Value,
+    pub(crate) chosen_by: ChosenBy,
     reference: String,
     architecture: String,
 }
@@ -113,7 +116,8 @@ pub(crate) async fn resolve(
         )));
     }
     let reference = image.pod_reference();
-    Ok(Resolved { config: json!(image.config), id: image.id, reference, architecture })
+    let chosen_by = ChosenBy::of(&image, name);
+    Ok(Resolved { chosen_by, config: json!(image.config), id: image.id, reference, architecture })
 }
 
 /// Returns all images, in the format of `/images/json`.

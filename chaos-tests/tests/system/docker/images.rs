@@ -14,7 +14,7 @@ use boss_proto::v1;
 
 use crate::snapshots::apply;
 
-/// A docker CLI whose requests have the role `edit` in one namespace.
+/// A docker CLI for one namespace, as the user who was logged in when it started.
 struct Tenant {
     cli: Bossctl,
     serve: Serve,
@@ -68,11 +68,15 @@ fn words(line: &str) -> Vec<&str> {
 fn a_tenant_builds_commits_saves_and_loads_images_that_only_its_namespace_sees() {
     Docker::test(async |docker| {
         Box::pin(bossctl_accepts_docker_habits(&docker.cluster)).await;
+        let admin = Tenant::serve(&docker.cluster, &["-n", "red"]).await;
         Box::pin(Tenant::log_in(&docker.cluster)).await;
         let red = Tenant::serve(&docker.cluster, &["-n", "red"]).await;
         let blue = Tenant::serve(&docker.cluster, &["-n", "blue"]).await;
         Box::pin(a_pull_does_not_pin_the_name_for_pods(&red, &docker.cluster)).await;
         let id = Box::pin(build_and_commit(&red)).await;
+        // An editor cannot choose the code of another user's privileged container.
+        admin.fail("create --privileged done", "not named by your Docker client").await;
+        red.fail("create --privileged app", "baseline").await;
         assert_eq!(blue.run("images -q").await, "");
         blue.fail(&format!("save -o stolen.tar {id}"), "No such image").await;
         Box::pin(save_and_load(&red, &blue, &id)).await;

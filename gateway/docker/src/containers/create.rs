@@ -23,7 +23,8 @@ pub(super) async fn create(
 ) -> Result<Response> {
     let mut config: Value = request::json(body).await?;
     config::normalize(&mut config)?;
-    let (mut container, warnings) = Box::pin(translate(&engine, &params, config)).await?;
+    let (mut container, chosen_by, warnings) =
+        Box::pin(translate(&engine, &params, config)).await?;
     let created = json!({ "Id": container.id, "Warnings": warnings });
     to_completion(
         engine.clone(),
@@ -33,7 +34,9 @@ pub(super) async fn create(
             if params.get("name").is_some() {
                 require_unused(&engine, &container.name).await?;
             }
-            if let Err(error) = Box::pin(configure_and_store(&engine, &mut container)).await {
+            if let Err(error) =
+                Box::pin(configure_and_store(&engine, &mut container, &chosen_by)).await
+            {
                 let _ = Box::pin(mounts::remove_anonymous(&engine, &container)).await;
                 return Err(suggest_microvm(&engine, &container, error));
             }
@@ -43,12 +46,12 @@ pub(super) async fn create(
     .await
 }
 
-/// Returns the container that the request describes, and the warnings for the client.
+/// Returns the container that the request describes, who has chosen its image, and the warnings.
 async fn translate(
     engine: &Engine,
     params: &Params,
     mut config: Value,
-) -> Result<(Container, Vec<&'static str>)> {
+) -> Result<(Container, images::ChosenBy, Vec<&'static str>)> {
     let reference = config["Image"].as_str().filter(|image| !image.is_empty());
     let reference = reference.ok_or_else(|| Error::invalid("Image: no image specified"))?;
     let id = ids::random(&*engine.clock);
@@ -77,13 +80,22 @@ async fn translate(
     };
     let mut pod = v1::Pod { metadata: Some(metadata), spec: Some(spec), ..Default::default() };
     image.configure(&mut pod);
-    Ok((Container { id, name, image_id: image.id, config, pod: Box::new(pod) }, warnings))
+    Ok((
+        Container { id, name, image_id: image.id, config, pod: Box::new(pod) },
+        image.chosen_by,
+        warnings,
+    ))
 }
 
-async fn configure_and_store(engine: &Engine, container: &mut Container) -> Result<()> {
+async fn configure_and_store(
+    engine: &Engine,
+    container: &mut Container,
+    chosen_by: &images::ChosenBy,
+) -> Result<()> {
     Box::pin(networks::configure(engine, container)).await?;
     Box::pin(mounts::configure(engine, container)).await?;
     Box::pin(ports::configure(engine, container)).await?;
+    chosen_by.check(engine, container).await?;
     match Box::pin(store(engine, container)).await {
         Err(error) if matches!(error.api(), Some(ApiError::AlreadyExists(_))) => {}
         stored => return Ok(stored?),

@@ -56,7 +56,7 @@ pub(super) async fn build(
     request.docker_config = registry::build_credentials(&headers, &base_images(&request.spec)?)?;
     let entries = std::mem::take(&mut archive.entries).into_values().collect();
     request.spec.context = Some(archive.upload.finish(entries).boxed().await?);
-    let tags = request.spec.tags.clone();
+    let tags = request.spec.tags.iter().map(|tag| names::parse(tag)).collect::<Result<_>>()?;
     let build = BuildGuard::start(&engine, request).boxed().await?;
     Ok(output::follow(build, tags, params.flag("q")))
 }

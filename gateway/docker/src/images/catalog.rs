@@ -14,6 +14,9 @@ use crate::{
     ids,
 };
 
+/// The annotation that admission sets to `SNAPSHOT_UID USER` whenever a write changes it or the spec.
+const TAGGED_BY: &str = "boss.dev/tagged-by";
+
 pub(super) struct Image {
     /// `sha256:HEX`, which depends only on the layers and the configuration.
     pub(super) id: String,
@@ -34,6 +37,7 @@ pub(super) struct Tag {
     pub(super) pinned: Option<Reference>,
     /// Whether a Docker client has created it.
     pub(super) is_from_docker: bool,
+    pub(super) tagged_by: String,
     is_public: bool,
     pub(super) snapshot: String,
 }
@@ -41,17 +45,18 @@ pub(super) struct Tag {
 impl Tag {
     fn of(tag: v1::ImageTag) -> Option<Self> {
         let spec = tag.spec?;
+        let mut metadata = tag.metadata?;
         let name: Reference = spec.image.parse().ok()?;
         let pulled = spec.pulled.unwrap_or_default();
         let pinned = pulled.digest.parse().ok().map(|digest| name.at(digest));
         let name =
             pinned.clone().filter(|pinned| names::stored(pinned) == spec.image).unwrap_or(name);
-        let is_from_docker =
-            tag.metadata?.labels.get(API_LABEL.0).is_some_and(|api| api == API_LABEL.1);
+        let is_from_docker = metadata.labels.get(API_LABEL.0).is_some_and(|api| api == API_LABEL.1);
         Some(Self {
             name,
             pinned,
             is_from_docker,
+            tagged_by: metadata.annotations.remove(TAGGED_BY).unwrap_or_default(),
             is_public: pulled.public,
             snapshot: spec.snapshot_name,
         })
@@ -113,7 +118,7 @@ impl Image {
         Ok(images)
     }
 
-    /// Finds an image by a name, or by a prefix of its id. Its other tags may be left out.
+    /// Finds an image by a name, or by a prefix of its id. It has only the tag that has matched.
     pub(super) async fn find(engine: &Engine, text: &str) -> Result<Self> {
         let missing = || Error::not_found(format!("No such image: {text}"));
         let hex = text.strip_prefix("sha256:").unwrap_or(text);
@@ -137,7 +142,7 @@ impl Image {
         if images.len() > 1 {
             return Err(Error::invalid(format!("multiple IDs found with provided prefix: {text}")));
         }
-        images.pop().ok_or_else(missing)
+        images.pop().map(|image| Self { tags: Vec::new(), ..image }).ok_or_else(missing)
     }
 
     async fn named(engine: &Engine, name: &Reference) -> Result<Option<Self>> {
@@ -153,10 +158,8 @@ impl Image {
 
     pub(super) async fn find_with_tags(engine: &Engine, text: &str) -> Result<Self> {
         let mut image = Self::find(engine, text).await?;
-        let mut tags = Tag::list(engine).await?;
-        tags.retain(|tag| tag.snapshot == image.metadata.name);
-        image.tags.retain(|tag| tag.snapshot != image.metadata.name);
-        image.tags.extend(tags);
+        image.tags = Tag::list(engine).await?;
+        image.tags.retain(|tag| tag.snapshot == image.metadata.name);
         Ok(image)
     }
 
@@ -175,9 +178,7 @@ impl Image {
                 return Ok(images);
             }
         }
-        let mut image = Self::find(engine, text).await?;
-        image.tags.retain(|tag| Some(&tag.name) == name.as_ref());
-        Ok(vec![image])
+        Ok(vec![Self::find(engine, text).await?])
     }
 
     /// Gives the image a name, and returns whether it did not have that yet.
@@ -196,19 +197,24 @@ impl Image {
         let object = new.metadata.get_or_insert_default().name.clone();
         let tags = engine.client.api::<v1::ImageTag>(&engine.namespace);
         let is_current = |spec: &v1::ImageTagSpec| {
-            spec.snapshot_name == self.metadata.name && (pulled.is_none() || spec.pulled == pulled)
+            spec.snapshot_name == self.metadata.name && spec.pulled == pulled
         };
         loop {
             let stored = optional(Box::pin(tags.get(&object)).await)?;
+            let is_new = !stored.as_ref().and_then(|old| old.spec.as_ref()).is_some_and(is_current);
             let written = match stored {
-                Some(old) if old.spec.as_ref().is_some_and(is_current) => return Ok(false),
-                Some(old) => {
-                    Box::pin(tags.update(v1::ImageTag { spec: new.spec.clone(), ..old })).await
+                Some(mut tag) => {
+                    tag.spec.clone_from(&new.spec);
+                    tag.metadata
+                        .get_or_insert_default()
+                        .annotations
+                        .insert(TAGGED_BY.to_owned(), String::new());
+                    Box::pin(tags.update(tag)).await
                 }
                 None => Box::pin(tags.create(new.clone())).await,
             };
             if !matches!(written, Err(ApiError::Conflict { .. } | ApiError::AlreadyExists(_))) {
-                return Ok(written.map(|_| true)?);
+                return Ok(written.map(|_| is_new)?);
             }
         }
     }

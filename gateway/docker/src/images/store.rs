@@ -26,12 +26,16 @@ impl BuildGuard {
         Ok(Self { build, is_kept: false, engine: engine.clone() })
     }
 
-    /// Waits for the image, and returns it with its origin.
-    pub(super) async fn image(&mut self) -> Result<(Image, Option<v1::PulledImage>)> {
+    /// Waits for the image, and tags it as the caller. Also returns whether one of the names is new.
+    pub(super) async fn finish(&mut self, names: &[Reference]) -> Result<(Image, bool)> {
         let status = self.build.wait().boxed().await.map_err(Error::internal)?;
         let image = Image::in_snapshot(&self.engine, &status.snapshot_name).await?;
         let image = image.ok_or_else(|| Error::conflict("the image was removed: try again"))?;
-        Ok((image, status.pulled))
+        let mut is_new = false;
+        for name in names {
+            is_new |= image.tag(&self.engine, name, status.pulled.clone()).boxed().await?;
+        }
+        Ok((image, is_new))
     }
 }
 
@@ -70,11 +74,7 @@ pub(super) async fn store(
 ) -> Result<(Image, bool)> {
     request.spec.ttl_seconds_after_finished = Some(UNTAGGED_TTL_SECONDS);
     let mut guard = BuildGuard::start(engine, request).boxed().await?;
-    let (image, pulled) = guard.image().await?;
-    let mut is_new = false;
-    for name in names {
-        is_new |= image.tag(engine, name, pulled.clone()).boxed().await?;
-    }
+    let (image, is_new) = guard.finish(names).await?;
     guard.is_kept = names.is_empty();
     Ok((image, is_new))
 }

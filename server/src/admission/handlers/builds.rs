@@ -6,6 +6,9 @@ use boss_raft::state::rbac::Attributes;
 use super::{Handler, Request};
 use crate::admission::{Refusal, Report, validate::build};
 
+/// The annotation `SNAPSHOT_UID USER`: who has chosen the snapshot of an ImageTag.
+const TAGGED_BY: &str = "boss.dev/tagged-by";
+
 impl Handler for v1::Build {
     /// Unlike other pods, steps have a network by default: most of them download packages.
     fn mutate(&mut self, _request: &Request<'_>, _report: &mut Report) {
@@ -55,6 +58,7 @@ impl Handler for v1::BuildCacheEntry {
 
 impl Handler for v1::ImageTag {
     fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        record_author(self, request);
         require(request, "get", Kind::PodSnapshot, &self.spec.get_or_insert_default().snapshot_name)
     }
 
@@ -71,6 +75,23 @@ impl Handler for v1::ImageTag {
             report.add("spec.snapshotName", problem, "see `bossctl get snapshots`");
         }
     }
+}
+
+/// A write that changes the spec or the annotation makes the caller the author.
+fn record_author(tag: &mut v1::ImageTag, request: &Request<'_>) {
+    fn recorded(tag: &v1::ImageTag) -> Option<&String> {
+        tag.metadata.as_ref()?.annotations.get(TAGGED_BY)
+    }
+    let old = request.old::<v1::ImageTag>();
+    if old.is_some_and(|old| old.spec == tag.spec && recorded(old) == recorded(tag)) {
+        return;
+    }
+    let name = tag.spec.as_ref().map_or("", |spec| spec.snapshot_name.as_str());
+    let snapshot = Key::new(Kind::PodSnapshot, &*request.key.namespace, name);
+    let uid =
+        request.context.view.get(&snapshot).map_or("", |record| record.metadata().uid.as_str());
+    let author = format!("{uid} {}", request.context.identity.username);
+    tag.metadata.get_or_insert_default().annotations.insert(TAGGED_BY.to_owned(), author);
 }
 
 fn require(request: &Request<'_>, verb: &str, kind: Kind, name: &str) -> Result<(), Refusal> {

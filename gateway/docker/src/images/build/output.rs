@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
 use boss_client::build::BuildEvent;
-use boss_proto::{builds::StepPhase, v1};
+use boss_proto::{builds::StepPhase, image::Reference, v1};
 use futures_util::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::{
     error::Error,
     ids,
-    images::{error_message, store::BuildGuard},
+    images::{error_message, names, store::BuildGuard},
     response,
 };
 
 #[derive(Default)]
 struct Printer {
-    tags: Vec<String>,
+    tags: Vec<Reference>,
     is_quiet: bool,
     status: v1::BuildStatus,
     /// The steps whose headers were printed.
@@ -26,7 +26,7 @@ struct Printer {
     partial: BTreeMap<u32, Vec<u8>>,
 }
 
-pub(super) fn follow(build: BuildGuard, tags: Vec<String>, is_quiet: bool) -> Response {
+pub(super) fn follow(build: BuildGuard, tags: Vec<Reference>, is_quiet: bool) -> Response {
     let printer = Printer { tags, is_quiet, ..Printer::default() };
     let batches = stream::unfold(Some((build, printer)), |state| async move {
         let (mut guard, mut printer) = state?;
@@ -36,7 +36,7 @@ pub(super) fn follow(build: BuildGuard, tags: Vec<String>, is_quiet: bool) -> Re
             Err(error) => vec![error_message(&Error::from(error).message)],
             Ok(None) => {
                 guard.is_kept = true;
-                match guard.image().boxed().await {
+                match guard.finish(&printer.tags).boxed().await {
                     Ok((image, _)) => printer.success(&image.id),
                     Err(error) => vec![
                         printer.command_failure().unwrap_or_else(|| error_message(&error.message)),
@@ -108,7 +108,12 @@ impl Printer {
             "Successfully built {}\n",
             ids::short(id.trim_start_matches("sha256:"))
         )));
-        messages.extend(self.tags.iter().map(|tag| line(format!("Successfully tagged {tag}\n"))));
+        messages.extend(
+            self.tags
+                .iter()
+                .map(names::familiar)
+                .map(|tag| line(format!("Successfully tagged {tag}\n"))),
+        );
         messages
     }
 

@@ -1,0 +1,62 @@
+//! Keeps users who can write tags from choosing the code of another user's privileged container.
+
+use boss_policy::profile::has_node_access;
+use boss_proto::defaults;
+use futures_util::FutureExt;
+use http::StatusCode;
+
+use super::catalog::Image;
+use crate::{
+    container::Container,
+    engine::Engine,
+    error::{Error, Result},
+    ids,
+};
+
+/// Who has decided which image a name refers to.
+pub(crate) enum ChosenBy {
+    /// The request has named the image by its id.
+    Id,
+    User(String),
+    Unknown,
+}
+
+impl ChosenBy {
+    /// `image` is the result of [`Image::find`] for `text`.
+    pub(super) fn of(image: &Image, text: &str) -> Self {
+        let Some(tag) = image.tags.first() else {
+            // A shorter prefix, such as `db`, may be meant as a name.
+            return if text.len() >= ids::SHORT_LENGTH { Self::Id } else { Self::Unknown };
+        };
+        match tag.tagged_by.split_once(' ') {
+            Some((uid, user)) if uid == image.metadata.uid => Self::User(user.to_owned()),
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Refuses a container with access to its node, unless the caller has chosen its image.
+    pub(crate) async fn check(&self, engine: &Engine, container: &Container) -> Result<()> {
+        let is_allowed = match self {
+            Self::Id => true,
+            _ if !reaches_node(container) => true,
+            Self::User(user) => engine.client.who_am_i().boxed().await?.username == *user,
+            Self::Unknown => false,
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let message = format!(
+            "the container has access to its node, and the image {} was not named by your Docker client: \
+             pull or build it again or, if you trust it, use its id {}",
+            container.image(),
+            container.image_id
+        );
+        Err(Error::new(StatusCode::FORBIDDEN, message))
+    }
+}
+
+fn reaches_node(container: &Container) -> bool {
+    let mut spec = container.pod.spec.clone().unwrap_or_default();
+    defaults::fill_pod(&mut spec);
+    has_node_access(&spec)
+}
