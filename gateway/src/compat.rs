@@ -92,7 +92,7 @@ impl Route {
         match first {
             "v1" => Some(Self::BoxRun),
             fastpath::SERVICE => Some(Self::FastPath),
-            "sandboxes" | "snapshots" | "templates" | "v2" | "v3" => Some(Self::E2b),
+            "sandboxes" | "secrets" | "snapshots" | "templates" | "v2" | "v3" => Some(Self::E2b),
             "health"
             | "files"
             | "execute"
