@@ -134,7 +134,7 @@ class Rules(Case):
     def test_a_change_needs_the_permission_and_valid_rules(self):
         box = self.create(egress=["none"])
         bossctl("apply", "-f", "-", input=VIEWER)
-        config = dataclasses.replace(boss_sdk.Config.load(), token=os.environ["USER_TOKEN"], certificate=None, key=None)
+        config = dataclasses.replace(boss_sdk.Config.load(), token=os.environ["USER_TOKEN"], token_file=None, certificate=None, key=None)
         seen = boss_sdk.Sandbox.get(box.name, client=boss_sdk.Client(config))
         self.assertEqual(seen.egress_log(), [])
         self.assertRaisesRegex(boss_sdk.PermissionDenied, "update", seen.update_network, egress=["internet"])

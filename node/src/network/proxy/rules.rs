@@ -6,7 +6,10 @@ use boss_proto::{credentials, prefix::SERVICES, v1};
 use serde::{Deserialize, Serialize};
 
 use super::process::PORT;
-use crate::network::{Peers, Policy, Range, rules::chain};
+use crate::network::{
+    Peers, Policy, Range,
+    rules::{REVOKED_MARK, chain},
+};
 
 /// The mark of packets for the proxy.
 pub(super) const MARK: u32 = 0xb04;
@@ -68,6 +71,9 @@ pub(in crate::network) fn write_chain(
     if selection.len() == 1 {
         return;
     }
+    // The kernel silently drops a packet to be forwarded if the proxy has a socket for it. Deliver
+    // revoked connections locally, where they are reset.
+    selection.push(format!("ct mark {REVOKED_MARK} meta mark set {MARK_DOWN}"));
     chain(text, "intercept", "type filter hook prerouting priority dstnat + 10", &selection);
     let gateway = range.gateway();
     // Pods must see their client's own address, on which their ingress rules depend.
