@@ -2,7 +2,7 @@
 
 use boss_client::{Sandbox, sandbox::PortStream};
 use russh::{Channel, ChannelMsg, server::Msg};
-use tokio::io::AsyncWriteExt;
+use tokio::{io::AsyncWriteExt, sync::Notify};
 
 const LOCAL_HOSTS: [&str; 4] = ["localhost", "127.0.0.1", "::1", "0.0.0.0"];
 
@@ -19,29 +19,31 @@ pub(crate) async fn connect(
     sandbox.dial(port).await.map_err(|error| error.to_string())
 }
 
-/// Copies both directions until the client closes the channel, which it does once both have ended.
+/// Copies both directions until both have ended, or the client closes the channel.
 pub(crate) async fn relay(channel: Channel<Msg>, stream: PortStream) {
     let (mut from_client, to_client) = channel.split();
-    let (from_pod, mut to_pod) = stream.into_split();
+    let (mut from_pod, mut to_pod) = stream.into_split();
+    let upload_ended = Notify::new();
     let upload = async {
         while let Some(message) = from_client.wait().await {
-            // After a write error, the pod's remaining data must still reach the client.
-            match message {
-                ChannelMsg::Data { data } if to_pod.write_all(&data).await.is_err() => {
-                    return Ok(());
-                }
-                ChannelMsg::Eof => _ = to_pod.shutdown().await,
-                _ => {}
+            let has_ended = match message {
+                ChannelMsg::Data { data } => to_pod.write_all(&data).await.is_err(),
+                message => matches!(message, ChannelMsg::Eof),
+            };
+            if has_ended {
+                let _ = to_pod.shutdown().await;
+                upload_ended.notify_one();
             }
         }
-        Err(russh::Error::Disconnect)
     };
     let download = async {
-        let mut from_pod = from_pod;
-        to_client.data(&mut from_pod).await?;
-        // Dropping the reader would also close the other direction.
-        to_client.eof().await.map(|()| from_pod)
+        if to_client.data(&mut from_pod).await.is_ok() && to_client.eof().await.is_ok() {
+            upload_ended.notified().await;
+        }
     };
-    let _ = tokio::try_join!(upload, download);
+    tokio::select! {
+        () = upload => {}
+        () = download => {}
+    }
     let _ = to_client.close().await;
 }
