@@ -33,6 +33,7 @@ use serde_json::{Value, json};
 use self::catalog::Image;
 pub(crate) use self::trust::ChosenBy;
 use crate::{
+    container::Container,
     engine::Engine,
     error::{Error, Result},
     events,
@@ -120,9 +121,21 @@ pub(crate) async fn resolve(
     Ok(Resolved { chosen_by, config: json!(image.config), id: image.id, reference, architecture })
 }
 
-/// Returns all images, in the format of `/images/json`.
+/// Returns all images, in the format of `/system/df`.
 pub(crate) async fn all(engine: &Engine) -> Result<Vec<Value>> {
-    Ok(Image::list(engine).boxed().await?.iter().map(describe::summary).collect())
+    let images = Image::list(engine).boxed().await?;
+    let mut counts = BTreeMap::<String, usize>::new();
+    for container in Container::list(engine).await? {
+        *counts.entry(container.image_id).or_default() += 1;
+    }
+    let describe = |image: &Image| {
+        let mut summary = describe::summary(image);
+        summary["Containers"] = counts.get(&image.id).copied().unwrap_or(0).into();
+        // Like the total size, this counts a shared layer for each image.
+        summary["SharedSize"] = 0.into();
+        summary
+    };
+    Ok(images.iter().map(describe).collect())
 }
 
 async fn tag(engine: &Engine, name: &str, params: &Params) -> Result<Response> {
