@@ -81,6 +81,9 @@ async fn requested(engine: &Engine, config: &Value) -> Result<Mounts> {
     }
     mounts.extend(host.mounts()?);
     check_count(mounts.len())?;
+    if mounts.contains_key("/") {
+        return Err(Error::invalid("invalid mount: the destination can't be '/'"));
+    }
     for mount in mounts.values_mut() {
         if let Source::Volume { settings, .. } = &mut mount.source {
             settings.name_if_anonymous(engine);

@@ -10,7 +10,7 @@ use boss_proto::v1::AddressGroup;
 use serde::{Deserialize, Serialize};
 use simple_dns::Packet;
 
-use super::directory::{self, DOMAIN};
+use super::directory::{self, DOMAIN, ZONE, strip_domain};
 
 /// The file with the aliases, in the network state directory.
 pub(super) const FILE: &str = "aliases.json";
@@ -49,8 +49,10 @@ impl Aliases {
         let query = Packet::parse(query).ok()?;
         let name = query.questions.first()?.qname.to_string().to_ascii_lowercase();
         let name = name.trim_end_matches('.');
-        // Resolvers try this search domain first. The later ones would send the name upstream.
-        let name = name.strip_suffix(&format!(".{namespace}.{DOMAIN}")).unwrap_or(name);
+        // Resolvers try the search domains first, and BusyBox's nslookup fails unless all answer.
+        let own_domain = format!("{namespace}.{DOMAIN}");
+        let domains = [own_domain.as_str(), DOMAIN, ZONE];
+        let name = domains.iter().find_map(|domain| strip_domain(name, domain)).unwrap_or(name);
         let link = links.iter().find(|(link, _)| link.eq_ignore_ascii_case(name));
         let name = link.map_or_else(|| name.to_owned(), |(_, alias)| alias.to_ascii_lowercase());
         let found = group_ids.iter().filter_map(|id| self.groups.get(id)?.get(&name));

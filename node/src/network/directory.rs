@@ -23,7 +23,7 @@ use simple_dns::{
 /// The domain of all service names.
 pub const DOMAIN: &str = "svc.cluster.local";
 /// The cluster's zone. Queries for names in it are never forwarded.
-const ZONE: &str = "cluster.local";
+pub(super) const ZONE: &str = "cluster.local";
 /// The zone of reverse lookups.
 const REVERSE_ZONE: &str = "in-addr.arpa";
 /// The file with the records, in the network state directory.
@@ -415,7 +415,7 @@ fn soa_record<'a>() -> RData<'a> {
 }
 
 /// The part of `name` in front of `domain`; `None` for a name outside it.
-fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
+pub(super) fn strip_domain<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     let prefix = name.strip_suffix(domain)?;
     if prefix.is_empty() { Some(prefix) } else { prefix.strip_suffix('.') }
 }

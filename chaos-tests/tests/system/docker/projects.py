@@ -67,6 +67,7 @@ class Basics(unittest.TestCase):
         output = run("cat /data/file; echo >/data/file", volumes_from=[f"{owner.id}:ro"])
         self.assertIn("kept", output)
         self.assertIn("Read-only", output)
+        self.assertRaisesRegex(APIError, "can't be '/'", run, "true", volumes=["My_Data:/"])
         self.assertRaisesRegex(APIError, "in use", volume.remove)
         owner.remove(v=True)
         self.assertFalse(client.volumes.prune()["VolumesDeleted"])

@@ -48,6 +48,7 @@ fn a_connection_needs_both_a_shared_group_and_the_policies() {
         fixture.expect(&[("default/a-web", "db", 80, true)]).await;
         let probes = [
             ("default/a-web", "my_store", 80, true),
+            ("default/a-web", "db.cluster.local.", 80, true),
             ("default/a-web", "db", 81, false),
             ("default/b-db", "db", 80, true),
             ("default/b-db", &db, 80, false),
