@@ -240,6 +240,9 @@ fn safe_sysctls_and_a_shared_pid_namespace_are_accepted_and_other_sysctls_refuse
 fn other_pod_fields_need_valid_values_and_addresses() {
     for (invalid, field) in [
         ("hostname: a.b", "hostname"),
+        ("keepFilesOnRestart: true, hostname: 'a b'", "hostname"),
+        ("keepFilesOnRestart: true, hostname: a.b, subdomain: c", "hostname"),
+        ("restartLimit: 1", "restartLimit"),
         ("hostAliases: [{ip: here, hostnames: [a]}]", "hostAliases[0].ip"),
         ("dnsPolicy: First", "dnsPolicy"),
         ("dnsPolicy: None", "dnsConfig.nameservers"),
@@ -255,6 +258,7 @@ fn other_pod_fields_need_valid_values_and_addresses() {
     ] {
         check_only_invalid(&format!("{invalid}, {MAIN_CONTAINER}"), &format!("spec.{field}"));
     }
+    check_valid(&format!("keepFilesOnRestart: true, hostname: My_db.test, {MAIN_CONTAINER}"));
     check_valid(&format!(
         "network: {{egress: [internet, 10.0.0.0/8, 'db:5432', 1.1.1.1]}}, dnsPolicy: None, dnsConfig: {{nameservers: \
          [1.1.1.1]}}, hostname: a, {MAIN_CONTAINER}"

@@ -15,10 +15,11 @@ use super::Report;
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const DENY_MAX: usize = 1_024;
+const HOSTNAME_BYTES_MAX: usize = 63;
 
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     for (field, name) in [("spec.hostname", &spec.hostname), ("spec.subdomain", &spec.subdomain)] {
-        if !name.is_empty() {
+        if !name.is_empty() && !has_docker_hostname(spec) {
             report.check(field, labels::check_name(name));
         }
     }
@@ -143,6 +144,17 @@ fn check_dns_config(config: &DnsConfig, report: &mut Report) {
             );
         }
     }
+}
+
+/// Whether the pod has a host name such as `My_db.example.test`, and may have it. Without a subdomain
+/// it gets no DNS record. Other pods must stay valid for Kubernetes and for older servers, neither
+/// of which has `keepFilesOnRestart`.
+fn has_docker_hostname(spec: &PodSpec) -> bool {
+    let is_part = |part: &str| labels::check_name(&part.to_ascii_lowercase()).is_ok();
+    spec.keep_files_on_restart
+        && spec.subdomain.is_empty()
+        && spec.hostname.len() <= HOSTNAME_BYTES_MAX
+        && spec.hostname.split(['.', '_']).all(is_part)
 }
 
 fn check_target(field: &str, target: &str, report: &mut Report) {
