@@ -44,7 +44,7 @@ use crate::{
 pub(crate) fn routes() -> Router<Engine> {
     Router::new()
         .route("/images/{*path}", any(dispatch))
-        .route("/auth", post(|| async { registry::login() }))
+        .route("/auth", post(registry::login))
         .route("/build", post(build::build))
         .route("/build/prune", post(build::prune))
         .route("/commit", post(commit::commit))

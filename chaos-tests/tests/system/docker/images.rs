@@ -76,7 +76,7 @@ fn a_tenant_builds_commits_saves_and_loads_images_that_only_its_namespace_sees()
         let id = Box::pin(build_and_commit(&red)).await;
         // An editor cannot choose the code of another user's privileged container.
         admin.fail("create --privileged done", "not named by your Docker client").await;
-        red.fail("create --privileged app", "baseline").await;
+        red.fail("create --privileged app", "denied the request").await;
         assert_eq!(blue.run("images -q").await, "");
         blue.fail(&format!("save -o stolen.tar {id}"), "No such image").await;
         Box::pin(save_and_load(&red, &blue, &id)).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
+use axum::{body::Body, response::Response};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use boss_proto::{
     image::{Credentials, Reference},
@@ -17,7 +17,7 @@ use super::{catalog::Image, emit, messages, names, store};
 use crate::{
     engine::Engine,
     error::{Error, Result},
-    request::Params,
+    request::{self, Params},
     response,
 };
 
@@ -25,9 +25,11 @@ use crate::{
 const HEADER_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Lets `docker login` save the credentials. Only nodes know how to reach the registry.
-pub(super) fn login() -> Response {
+pub(super) async fn login(body: Body) -> Result<Response> {
+    // An unread body would close the connection while the client is still writing.
+    let _: Value = request::json(body).await?;
     let status = "Credentials saved. The registry checks them at the next pull or push.";
-    response::ok(&json!({ "Status": status, "IdentityToken": "" }))
+    Ok(response::ok(&json!({ "Status": status, "IdentityToken": "" })))
 }
 
 pub(super) async fn pull(
