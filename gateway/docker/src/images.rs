@@ -37,7 +37,7 @@ use crate::{
     engine::Engine,
     error::{Error, Result},
     events,
-    request::Params,
+    request::{self, Params},
     response,
 };
 
@@ -74,7 +74,11 @@ async fn dispatch(
         ("POST", "", "load") => load::load(&engine, body).map(Ok).boxed(),
         ("POST", "", "prune") => remove::prune(&engine, &params).boxed(),
         ("POST", _, "tag") => tag(&engine, name, &params).boxed(),
-        ("POST", _, "push") => registry::push(&engine, name, &params, &headers).boxed(),
+        ("POST", _, "push") => {
+            // Clients send an empty object, and a body that is not read closes the connection.
+            let _: Value = request::json(body).await?;
+            registry::push(&engine, name, &params, &headers).boxed()
+        }
         _ => return Err(Error::unsupported(format!("/images/{path}"), "see Migrate from Docker")),
     };
     handler.await
