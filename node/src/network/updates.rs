@@ -28,6 +28,8 @@ use super::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Each change can leave a chain behind, and every chain slows down later changes.
+const UNUSED_POLICIES_MAX: usize = 8;
 
 impl Networks {
     /// Records the current object of a pod, or its deletion. Changed rules are applied in the
@@ -126,6 +128,7 @@ impl NetworkManager {
             return Ok(());
         };
         let pod = network.addresses;
+        self.drop_unused_policies();
         let (group, _) = self.link_group_for(&request.policy);
         let new = Assignment { group, request, is_changing: true, ..old.clone() };
         let policy = &new.request.policy;
@@ -149,6 +152,14 @@ impl NetworkManager {
         self.set_link_group(uid)?;
         self.end_connections(pod, policy, &reachable)?;
         self.reassign(uid, &Assignment { is_changing: false, ..new })
+    }
+
+    fn drop_unused_policies(&self) {
+        let mut state = self.lock();
+        let used: BTreeSet<u32> = state.assignments.values().map(|pod| pod.group).collect();
+        if state.policies.len() > used.len() + UNUSED_POLICIES_MAX {
+            state.policies.retain(|group, _| used.contains(group));
+        }
     }
 
     fn allowed_by_name(&self, pod: Addresses) -> io::Result<BTreeSet<Destination>> {
