@@ -191,8 +191,7 @@ mod long {
                 let tag = digest.trim().replace(':', "-");
                 tags.push(format!("docker://{}/{name}:{tag}{suffix}", test.registry.name()));
             }
-            let copy =
-                "copy --all --preserve-digests --src-tls-verify=false --dest-tls-verify=false";
+            let copy = "copy --all --src-tls-verify=false --dest-tls-verify=false";
             skopeo.succeed(&words(&format!("{copy} {}", tags.join(" ")))).await;
             test.assert_waits(&format!("{name}-other"), &other, "has no valid signature").await;
         }
@@ -222,7 +221,7 @@ mod long {
         test.refuse(&build("snapshot.boss.dev/unverified"), REQUIRED).await;
         test.succeed(&build(&signed)).await;
         test.assert_runs("signed", &signed).await;
-        test.succeed("exec signed -- test ! -e /built").await;
+        test.succeed("exec signed -- busybox test ! -e /built").await;
         test.refuse("snapshot restore signed unverified", REQUIRED).await;
         test.succeed("snapshot create signed verified").await;
         test.succeed("snapshot restore signed verified").await;

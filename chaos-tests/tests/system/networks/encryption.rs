@@ -71,7 +71,8 @@ impl Pair {
     async fn encrypt(&self) {
         self.annotate("boss.dev/network-encryption=wireguard").await;
         self.wait_on_both(
-            "! ip link show type vxlan | grep boss && nft reset counter inet capture clear",
+            "nft list tables | grep _encryption && ! ip link show type vxlan | grep boss \
+             && nft reset counter inet capture clear",
         )
         .await;
     }
