@@ -14,15 +14,15 @@ use boss_chaos_tests::{
 };
 use bossctl::dev::shell_image;
 
-/// Runs classes of `egress/cases.py` on a node with this configuration, once `provider` is healthy.
-fn run(node_config: &'static str, provider: &'static str, classes: &'static [&'static str]) {
+/// Runs a script in `egress/` on a node with this configuration, once `provider` is healthy.
+fn run(node_config: &'static str, provider: &'static str, arguments: &'static [&'static str]) {
     if requirements::are_met(&[]) && Clients::are_installed() {
-        let work = async move || Box::pin(run_on_cluster(node_config, provider, classes)).await;
+        let work = async move || Box::pin(run_on_cluster(node_config, provider, arguments)).await;
         net::in_new_namespaces(work).expect("root can create a network namespace");
     }
 }
 
-async fn run_on_cluster(node_config: &str, provider: &str, classes: &[&str]) {
+async fn run_on_cluster(node_config: &str, provider: &str, arguments: &[&str]) {
     let placement = Placement::Isolated(Isolation::default());
     let mut cluster = Cluster::prepare(Spec { servers: 1, placement, ..Spec::default() });
     cluster.configure_nodes(node_config);
@@ -46,31 +46,40 @@ async fn run_on_cluster(node_config: &str, provider: &str, classes: &[&str]) {
         ("ON_NODE", node.command_line(&[]).join(" ").into()),
         ("USER_TOKEN", cluster.token("vera", &[]).into()),
     ]);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/egress/cases.py");
+    let script = format!("{}/tests/system/egress/{}", env!("CARGO_MANIFEST_DIR"), arguments[0]);
     let python = Bossctl::of(&cluster).with_program(Clients::path("python"), variables);
-    python.succeed(&[&["-B", script][..], classes].concat()).await;
+    python.succeed(&[&["-B", script.as_str()][..], &arguments[1..]].concat()).await;
 }
 
 #[test]
-fn egress_rules_change_while_a_container_runs_and_all_clients_add_credentials() {
-    run("", "container", &["Container", "Rules", "Clients"]);
+fn egress_rules_change_while_a_container_runs() {
+    run("", "container", &["cases.py", "Container", "Rules"]);
 }
 
 mod long {
     use super::run;
 
     #[test]
+    fn all_clients_add_credentials_and_e2b_updates_the_network() {
+        run("", "container", &["clients.py", "Clients"]);
+    }
+
+    #[test]
     fn egress_rules_change_while_a_gvisor_sandbox_runs() {
         if std::process::Command::new("runsc").arg("--version").output().is_err() {
             return boss_base::skip::missing("runsc is not installed");
         }
-        run("[providers.runsc]\n", "runsc", &["Gvisor"]);
+        run("[providers.runsc]\n", "runsc", &["cases.py", "Gvisor"]);
     }
 
     #[test]
     fn egress_rules_change_while_a_microvm_runs() {
         if boss_chaos_tests::vms::can_run() {
-            run("[providers.microvm]\naccelerator = 'emulation'\n", "microvm", &["Microvm"]);
+            run(
+                "[providers.microvm]\naccelerator = 'emulation'\n",
+                "microvm",
+                &["cases.py", "Microvm"],
+            );
         }
     }
 }
