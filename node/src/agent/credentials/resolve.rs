@@ -15,6 +15,8 @@ use crate::{
 
 /// The limit for the values of one credential together. Few servers accept larger headers.
 const VALUES_BYTES_MAX: usize = 16 << 10;
+/// Over HTTP/2, Debian 12's git sends corrupt packs or hangs in large pushes to a nearby server.
+const GIT_OVER_HTTP1: (&str, &str) = ("GIT_CONFIG_PARAMETERS", "'http.version=HTTP/1.1'");
 
 pub(super) fn uid(pod: &v1::Pod) -> Uid {
     Uid::from(pod.metadata.as_ref().map_or("", |metadata| metadata.uid.as_str()))
@@ -41,13 +43,13 @@ fn placeholder(variable: &str) -> String {
     format!("boss-placeholder-{}", fingerprint(variable.as_bytes()))
 }
 
-/// Returns the variables of every container: placeholders, and the paths of the trusted CAs.
+/// Returns the variables of every container: placeholders, and the settings of clients.
 pub(super) fn variables(spec: &v1::PodSpec) -> BTreeMap<String, String> {
     let names = credentials::of(spec).iter().map(|credential| &credential.env);
     let placeholders =
         names.filter(|name| !name.is_empty()).map(|name| (name.clone(), placeholder(name)));
-    let paths = trust::VARIABLES.map(|(name, path)| (name.to_owned(), path.to_owned()));
-    paths.into_iter().chain(placeholders).collect()
+    let settings = trust::VARIABLES.into_iter().chain([GIT_OVER_HTTP1]);
+    settings.map(|(name, value)| (name.to_owned(), value.to_owned())).chain(placeholders).collect()
 }
 
 pub(super) fn config(pod: &v1::Pod, secrets: &FetchedObjects) -> Config {

@@ -98,6 +98,8 @@ pub(super) async fn serve(
     let stream = TokioIo::new(stream);
     if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
+        // The pod is one hop away, so a larger window would only fill buffers.
+        builder.initial_stream_window_size(BUFFER_BYTES);
         builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(BUFFER_BYTES);
         builder.max_send_buf_size(BUFFER_BYTES as usize).serve_connection(stream, service).await
     } else {
