@@ -10,6 +10,7 @@ use boss_chaos_tests::{
     registry::{LOGIN, Registry, RegistryAuth},
     requirements, vms,
 };
+use boss_proto::v1;
 use bossctl::dev::shell_image;
 use serde_json::{Value, json};
 
@@ -51,10 +52,8 @@ async fn a_private_image_needs_a_login_to_pull_and_then_runs_on_any_node() {
     for _ in 0..4 {
         red.run(&format!("run -d --network none {secret} sleep 600")).await;
     }
-    assert_eq!(
-        Bossctl::of(&cluster).succeed(&["-n", "red", "get", "secrets", "-o", "name"]).await,
-        ""
-    );
+    let (secrets, _) = cluster.admin().list::<v1::Secret>("red").await.unwrap();
+    assert!(secrets.is_empty(), "the credentials of the pull were kept");
 
     let shared = format!("{}/app", public.name());
     red.run(&format!("tag {secret} {shared}")).await;
