@@ -1,4 +1,5 @@
 //! Tests images, builds and commits with the docker CLI, as tenants.
+#![allow(clippy::unwrap_used, reason = "the helpers are test code")]
 
 mod long;
 
@@ -77,7 +78,7 @@ fn a_tenant_builds_commits_saves_and_loads_images_that_only_its_namespace_sees()
         // An editor cannot choose the code of another user's privileged container.
         admin.fail("create --privileged done", "not named by your Docker client").await;
         red.fail("create --privileged app", "denied the request").await;
-        assert_eq!(blue.run("images -q").await, "");
+        assert_eq!(blue.run("images -aq").await, "");
         blue.fail(&format!("save -o stolen.tar {id}"), "No such image").await;
         Box::pin(save_and_load(&red, &blue, &id)).await;
 

@@ -64,7 +64,7 @@ async fn a_private_image_needs_a_login_to_pull_and_then_runs_on_any_node() {
     let used =
         Bossctl::of(&cluster).succeed(&["-n", "blue", "ps", "-a", "--format", "{{.Image}}"]).await;
     assert_eq!(used.trim(), pinned);
-    assert_eq!(blue.run("images -q").await, red.run(&format!("images -q {shared}")).await);
+    assert_eq!(blue.run("images -aq").await, red.run(&format!("images -q {shared}")).await);
 }
 
 #[test]
