@@ -62,7 +62,12 @@ pub fn install(root_dir: &RootDir, certificate: &str, sudo_variables: &[String])
 }
 
 /// Returns the bundle's other certificates.
-fn add_to_bundle(root_dir: &RootDir, path: &str, previous: &str, certificate: &str) -> io::Result<String> {
+fn add_to_bundle(
+    root_dir: &RootDir,
+    path: &str,
+    previous: &str,
+    certificate: &str,
+) -> io::Result<String> {
     let mut bundle = root_dir.read(path).unwrap_or_default();
     // The previous certificate may have the same subject and other name constraints.
     if !previous.is_empty() && bundle.contains(previous) {

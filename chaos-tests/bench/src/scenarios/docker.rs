@@ -26,7 +26,8 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, String> {
     let dockerd = baselines::Docker::start(&boss.cluster.dir().join("d"), host).await?;
     let (script, runs) = (include_str!("docker_clients.py"), runs.to_string());
     for workload in WORKLOADS {
-        report += &boss.python.succeed(&["-c", script, workload, &runs, IMAGE, &dockerd.socket]).await;
+        report +=
+            &boss.python.succeed(&["-c", script, workload, &runs, IMAGE, &dockerd.socket]).await;
     }
     Ok(report)
 }

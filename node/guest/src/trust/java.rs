@@ -63,7 +63,8 @@ impl KeyStore {
     fn from_bundle(bundle: &str) -> Self {
         let mut store = Self::default();
         let blocks = pem::parse_many(bundle).unwrap_or_default();
-        for (index, block) in blocks.iter().filter(|block| block.tag() == "CERTIFICATE").enumerate() {
+        for (index, block) in blocks.iter().filter(|block| block.tag() == "CERTIFICATE").enumerate()
+        {
             store.add(&format!("system-{index}"), block.contents());
         }
         store
@@ -84,7 +85,8 @@ impl KeyStore {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = [&HEADER[..], &self.count.to_be_bytes()[..], &self.entries[..]].concat();
         let password: Vec<u8> = PASSWORD.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let checksum = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[&password[..], SALT, &bytes[..]].concat());
+        let checksum =
+            digest(&SHA1_FOR_LEGACY_USE_ONLY, &[&password[..], SALT, &bytes[..]].concat());
         bytes.extend_from_slice(checksum.as_ref());
         bytes
     }

@@ -18,7 +18,8 @@ const FIELD: &str = "spec.network.credentials";
 /// The limit for the credentials of a pod, and for each list in them.
 const ENTRIES_MAX: usize = 32;
 /// Headers that frame or route a request.
-const RESERVED_HEADERS: [&str; 7] = ["connection", "content-length", "host", "te", "trailer", "transfer-encoding", "upgrade"];
+const RESERVED_HEADERS: [&str; 7] =
+    ["connection", "content-length", "host", "te", "trailer", "transfer-encoding", "upgrade"];
 
 pub(super) fn check(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Report) {
     let Some(network) = spec.network.as_ref().filter(|_| credentials::needs_proxy(spec)) else {
@@ -64,7 +65,11 @@ fn check_proxy(proxy: &UpstreamProxy, report: &mut Report) {
             report.add(field, "is not a proxy URL", hint);
         }
         Some((_, host, _)) if is_internal(&host) => {
-            report.add(field, "is a loopback address or a Service", "use a proxy outside the cluster");
+            report.add(
+                field,
+                "is a loopback address or a Service",
+                "use a proxy outside the cluster",
+            );
         }
         Some(_) => {}
     }
@@ -165,7 +170,8 @@ fn check_secrets(spec: &PodSpec, report: &mut Report) {
         report.add(FIELD, problem, "combine related values into one Secret");
         return;
     }
-    let allowed: BTreeSet<&str> = spec.security.iter().flat_map(|security| &security.secrets).map(String::as_str).collect();
+    let allowed: BTreeSet<&str> =
+        spec.security.iter().flat_map(|security| &security.secrets).map(String::as_str).collect();
     for name in names {
         super::sources::check_allowed("spec.network", name, &allowed, report);
     }
