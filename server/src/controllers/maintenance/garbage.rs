@@ -11,6 +11,7 @@ use std::{
 };
 
 use boss_proto::{
+    credentials,
     ids::{Revision, Uid},
     key::Key,
     kind::Kind,
@@ -288,6 +289,9 @@ fn step_for_dependent(view: &View, record: &Arc<Record>) -> Option<(Key, Write)>
         // The object has been orphaned since it became a candidate.
         return None;
     }
+    if let Some(write) = transfer_to_successor(view, record, &references) {
+        return Some((record.key.clone(), write));
+    }
     let owners: Vec<OwnerState> =
         references.iter().map(|reference| owner_state(view, &record.key, reference)).collect();
     let has_owner_in = |state: OwnerState| owners.contains(&state);
@@ -311,6 +315,29 @@ fn step_for_dependent(view: &View, record: &Arc<Record>) -> Option<(Key, Write)>
         Write::delete(record)
     };
     Some((record.key.clone(), write))
+}
+
+/// Transfers a Secret to the pod that has replaced its owner, if that pod's credentials or proxy
+/// use it. A restored or recreated pod has a new UID, and cannot start without the Secret.
+fn transfer_to_successor(
+    view: &View,
+    record: &Arc<Record>,
+    references: &[OwnerReference],
+) -> Option<Write> {
+    if record.key.kind != Kind::Secret || record.is_terminating() {
+        return None;
+    }
+    let (index, uid) = references.iter().enumerate().find_map(|(index, owner)| {
+        let pod = view.get(&Key::new(Kind::Pod, &*record.key.namespace, &*owner.name))?;
+        let is_successor = owner.kind == "Pod"
+            && pod.uid().as_str() != owner.uid
+            && credentials::secret_names(pod.pod()?.spec.as_ref()?)
+                .contains(record.key.name.as_str());
+        is_successor.then(|| (index, pod.uid().to_string()))
+    })?;
+    let mut object = record.object.clone();
+    object.metadata_mut()?.owner_references.get_mut(index)?.uid = uid;
+    Some(Write::update(record, object))
 }
 
 /// Removes the finalizers of an owner that has nothing left to wait for, or that waits only for
@@ -359,7 +386,7 @@ mod tests {
     use boss_proto::{
         object::Resource,
         raft::v1::{Create, Delete, operation::Action},
-        v1::{ConfigMap, Namespace, ObjectMeta, Propagation},
+        v1::{self, ConfigMap, Namespace, ObjectMeta, Propagation},
     };
 
     use super::*;
@@ -523,5 +550,32 @@ mod tests {
     #[test]
     fn a_dependent_with_another_owner_stays_and_blocks_no_deletion() {
         assert_eq!(remaining_maps(&[("a", &[]), ("b", &[]), ("c", &["a", "b"])]), ["b", "c"]);
+    }
+
+    #[test]
+    fn a_secret_is_transferred_only_to_a_successor_that_uses_it() {
+        let proxy = v1::UpstreamProxy { secret_name: "used".to_owned(), ..Default::default() };
+        let network = Some(v1::Network { proxy: Some(proxy), ..Default::default() });
+        let spec = Some(v1::PodSpec { network, ..Default::default() });
+        let pod = v1::Pod { metadata: map("box", "").metadata, spec, ..Default::default() };
+        let secret = |name: &str| {
+            let mut metadata = map(name, "box").metadata.unwrap();
+            metadata.owner_references[0].kind = Kind::Pod.to_string();
+            metadata.owner_references[0].uid.push_str("-replaced");
+            let sealed = Some(Default::default());
+            v1::Secret { metadata: Some(metadata), sealed, ..Default::default() }.into_object()
+        };
+        let mut view = owner_with_dependents(0);
+        for object in [pod.into_object(), secret("used"), secret("unused")] {
+            view = view_after(&view, Action::Create(Create { object: Some(object) }));
+        }
+        let mut candidates = affected_dependents(&view, Revision::ZERO).into_iter().collect();
+        for (_, write) in plan(&view, &mut candidates) {
+            view = view_after(&view, write.operation(Default::default(), 1).action.unwrap());
+        }
+        let names: Vec<_> =
+            view.list(Kind::Secret, None).map(|record| record.key.name.clone()).collect();
+        assert_eq!(names, ["used"]);
+        assert_eq!(steps(&view, Revision::ZERO), (1, 0), "its owner is live");
     }
 }
