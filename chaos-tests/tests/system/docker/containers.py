@@ -46,7 +46,9 @@ class Containers(unittest.TestCase):
     def test_a_restart_keeps_an_auto_remove_container_and_a_kill_removes_it(self) -> None:
         container = CLIENT.containers.run(IMAGE, "sleep 600", detach=True, auto_remove=True)
         container.restart(timeout=0)
-        self.assertIn("sleep 600", [row[-1] for row in container.top()["Processes"]])
+        self.assertEqual(state(container)["Status"], "running")
+        # The kernel sets the command line only at the end of execve.
+        wait_until(lambda: "sleep 600" in [row[-1] for row in container.top()["Processes"]])
         container.pause()
         self.assertEqual(state(container)["Status"], "paused")
         container.unpause()

@@ -13,6 +13,7 @@ use bossctl::dev::shell_image;
 
 use super::{pod, wait_for_waiting_reason};
 
+const COSIGN: &str = "tools/cosign/bin/cosign";
 const OFFLINE: &str = "--yes --use-signing-config=false --tlog-upload=false";
 const BUNDLE: &str = "--new-bundle-format=true";
 const CLASSIC: &str = "--new-bundle-format=false";
@@ -35,7 +36,7 @@ impl Fixture {
         let cluster = Cluster::prepare(Spec { servers: 1, ..Spec::default() });
         registry.configure_nodes(&cluster).expect("the node has a configuration");
         let cluster = cluster.bring_up().await;
-        let program = binaries::find_tool("tools/cosign/bin/cosign");
+        let program = binaries::find_tool(COSIGN);
         let cosign =
             Bossctl::of(&cluster).with_program(program, vec![("COSIGN_PASSWORD", PathBuf::new())]);
         let bossctl = Bossctl::of(&cluster);
@@ -100,8 +101,8 @@ impl Fixture {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_images_that_a_key_of_the_namespace_has_signed_run() {
-    if !Clients::are_installed() {
-        return;
+    if !binaries::has_tool(COSIGN) {
+        return boss_base::skip::missing("cosign is not installed: run `make deps`");
     }
     let test = Box::pin(Fixture::start()).await;
     let classic = test.push_signed("classic", "ours", CLASSIC).await;
