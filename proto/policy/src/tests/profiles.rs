@@ -167,7 +167,7 @@ fn host_paths_require_a_privileged_namespace() {
 
 /// The messages that are classified as a whole. They hold only quantities, placement rules or plain
 /// values, or the profiles destructure them, so that a new field causes a compile error.
-const CLASSIFIED_AS_A_WHOLE: [&str; 21] = [
+const CLASSIFIED_AS_A_WHOLE: [&str; 24] = [
     "ResourceList",
     "NodeAffinity",
     "TopologySpreadConstraint",
@@ -189,6 +189,9 @@ const CLASSIFIED_AS_A_WHOLE: [&str; 21] = [
     "IdlePolicy",
     "Recovery",
     "VirtualMachine",
+    "PodCredential",
+    "UpstreamProxy",
+    "NetworkGroup",
 ];
 /// These lists are checked by the same function as containers, whose fields are classified.
 const OTHER_CONTAINER_LISTS: [&str; 2] = ["spec.initContainers", "spec.ephemeralContainers"];
@@ -258,7 +261,7 @@ fn every_checked_field_has_a_value_that_violates_its_profile() {
         ("spec.artifact.path", "{sandboxClass: vm, artifact: {path: a}}"),
         ("spec.isolation", "{sandboxClass: vm, isolation: sharedHost}"),
         ("spec.network.mode", "{sandboxClass: vm, network: {mode: host}}"),
-        ("spec.security.privileged", "{sandboxClass: vm, security: {privileged: true}}"),
+        ("spec.security.privileged", "{sandboxClass: container, security: {privileged: true}}"),
         ("spec.security.readonlyRootfs", "{sandboxClass: vm, security: {readonlyRootfs: false}}"),
         ("spec.security.allowHostAccess", "{sandboxClass: vm, security: {allowHostAccess: true}}"),
         (
@@ -278,15 +281,15 @@ fn every_checked_field_has_a_value_that_violates_its_profile() {
         ),
         (
             "spec.containers[].securityContext",
-            "{sandboxClass: vm, containers: [{securityContext: {privileged: true}}]}",
+            "{sandboxClass: container, containers: [{securityContext: {privileged: true}}]}",
         ),
         (
             "spec.initContainers",
-            "{sandboxClass: vm, initContainers: [{securityContext: {privileged: true}}]}",
+            "{sandboxClass: container, initContainers: [{securityContext: {privileged: true}}]}",
         ),
         (
             "spec.ephemeralContainers",
-            "{sandboxClass: vm, ephemeralContainers: [{securityContext: {privileged: true}}]}",
+            "{sandboxClass: container, ephemeralContainers: [{securityContext: {privileged: true}}]}",
         ),
         ("spec.volumes", "{sandboxClass: vm, volumes: [{name: a, hostPath: {path: /}}]}"),
         (
