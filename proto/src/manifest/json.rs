@@ -66,6 +66,7 @@ const USER_MAPS: &[&str] = &[
     "imageLabels",
     "tagLabels",
     "tagAnnotations",
+    "links",
 ];
 
 /// Parses JSON text. Unlike in plain serde_json, a duplicate field is an error.
