@@ -36,6 +36,15 @@ def call(*args, **options):
     return body
 
 
+def follow(watch):
+    """Yields the events of a watch. Resumes it twice, because a briefly unavailable server ends it."""
+    start = ""
+    for _ in range(3):
+        for event in map(json.loads, send("GET", watch + start)):
+            start = f"&resourceVersion={event['object']['metadata']['resourceVersion']}"
+            yield event
+
+
 def config_map(name, **metadata):
     return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, **metadata}}
 
@@ -170,7 +179,7 @@ class Conventions(unittest.TestCase):
         stalled = http.client.HTTPSConnection(ADDRESS, context=ADMIN)
         stalled.request("GET", watch, None, CREDENTIAL)
         stalled.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        events = map(json.loads, send("GET", watch))
+        events = follow(watch)
         call("POST", MAPS, config_map("large"))
         next(events)
         for letter in "abcdefghijkl":
