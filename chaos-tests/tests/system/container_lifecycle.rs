@@ -14,6 +14,7 @@ use boss_client::{
     },
 };
 use boss_proto::{snapshots::IMAGE_PREFIX, v1};
+use futures_util::{FutureExt, StreamExt};
 
 const SIGUSR1: u32 = 10;
 const SIGRTMIN: u32 = 34;
@@ -79,12 +80,15 @@ async fn containers_are_created_stopped_and_restarted_with_their_files() {
 }
 
 async fn run_cases(cluster: &mut Cluster, class: &str) {
-    tokio::join!(
-        Box::pin(restarts_keep_files_and_logs_up_to_the_limit(cluster, class)),
-        Box::pin(archives_are_copied_as_the_chosen_user(cluster, class)),
-        Box::pin(a_stop_sends_the_chosen_signal(cluster, class)),
-        Box::pin(failures_count_only_after_the_start_period(cluster, class)),
-    );
+    let cases = [
+        restarts_keep_files_and_logs_up_to_the_limit(cluster, class).boxed_local(),
+        archives_are_copied_as_the_chosen_user(cluster, class).boxed_local(),
+        a_stop_sends_the_chosen_signal(cluster, class).boxed_local(),
+        failures_count_only_after_the_start_period(cluster, class).boxed_local(),
+    ];
+    // An emulated guest needs a core to itself to boot in time.
+    let concurrency = if class == "microvm" { 1 } else { cases.len() };
+    futures_util::stream::iter(cases).for_each_concurrent(concurrency, |case| case).await;
     Box::pin(files_copied_before_the_start_survive_an_agent_restart(cluster, class)).await;
 }
 
