@@ -528,8 +528,11 @@ fn allow_rules(target: &Entry) -> Vec<String> {
                 0 => "meta nfproto ipv6".to_owned(),
                 _ => format!("{} daddr {address}/{bits}", family(*address)),
             };
-            let port = port.map(|port| format!(" meta l4proto {{ tcp, udp }} th dport {port}"));
-            vec![format!("{network}{} accept", port.unwrap_or_default())]
+            let Some(port) = port else { return vec![format!("{network} accept")] };
+            // Not one rule with `{ tcp, udp }`: the kernel loads anonymous sets in quadratic time.
+            ["tcp", "udp"]
+                .map(|protocol| format!("{network} {protocol} dport {port} accept"))
+                .into()
         }
         Entry::Host { port: None, .. } => vec![
             "ip saddr . ip daddr @named_v4 accept".into(),
@@ -602,4 +605,21 @@ pub(super) fn chain(text: &mut String, name: &str, hook: &str, rules: &[String])
         let _ = writeln!(text, "\t\t{rule}");
     }
     text.push_str("\t}\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_with_a_port_needs_no_anonymous_set() {
+        let entry = Entry::Network { address: [192, 0, 2, 1].into(), bits: 32, port: Some(80) };
+        assert_eq!(
+            deny_rules(&entry),
+            [
+                "ip daddr 192.0.2.1/32 tcp dport 80 goto refuse",
+                "ip daddr 192.0.2.1/32 udp dport 80 goto refuse"
+            ]
+        );
+    }
 }
