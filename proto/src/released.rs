@@ -21,16 +21,17 @@ use self::words::ReleasedValues;
 use crate::v1::Object;
 
 /// The apply versions before the newest, each with the list of fields that its servers know.
-const RELEASED: [(u32, &str); 6] = [
+const RELEASED: [(u32, &str); 7] = [
     (5, include_str!("released/5.txt")),
     (6, include_str!("released/6.txt")),
     (7, include_str!("released/7.txt")),
     (8, include_str!("released/8.txt")),
     (9, include_str!("released/9.txt")),
     (10, include_str!("released/10.txt")),
+    (11, include_str!("released/11.txt")),
 ];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 11;
+pub const NEWEST: u32 = 12;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

@@ -99,6 +99,9 @@ pub(super) const SANDBOX_API: ApplyVersion = ApplyVersion(10);
 /// servers would drop them.
 pub(super) const EXTENSIONS: ApplyVersion = ApplyVersion(11);
 
+/// Since this version there are image volumes and usage records. Older servers would drop them.
+const IMAGE_VOLUMES: ApplyVersion = ApplyVersion(12);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -107,7 +110,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = EXTENSIONS;
+    pub const NEWEST: Self = IMAGE_VOLUMES;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -124,6 +127,8 @@ impl ApplyVersion {
     pub const WITH_SANDBOX_API: Self = SANDBOX_API;
     /// The first version with image builds, custom resources and admission webhooks.
     pub const WITH_EXTENSIONS: Self = EXTENSIONS;
+    /// The first version with image volumes and usage records.
+    pub const WITH_IMAGE_VOLUMES: Self = IMAGE_VOLUMES;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 
