@@ -27,6 +27,7 @@ const FILES: &[&str] = &[
     "boss/v1/volumes.proto",
     "boss/v1/placement.proto",
     "boss/v1/pool_claims.proto",
+    "boss/v1/profiles.proto",
     "boss/v1/sandboxes.proto",
     "boss/raft/v1/command.proto",
     "boss/raft/v1/peer.proto",

@@ -115,6 +115,17 @@ impl Purpose for Usage {
     type FromNode = v1::UsageResponse;
 }
 
+/// Collects a CPU or heap profile of the agent.
+#[derive(Debug)]
+pub struct Profile;
+
+impl Purpose for Profile {
+    const NAME: &'static str = "profile";
+    type Request = v1::CollectProfileRequest;
+    type ToNode = ();
+    type FromNode = v1::ProfileChunk;
+}
+
 /// Manages the images stored on the node.
 #[derive(Debug)]
 pub struct Images;

@@ -12,6 +12,7 @@ mod images;
 pub mod liveness;
 mod pod_calls;
 mod pods;
+pub(crate) mod profiles;
 mod relay;
 mod session;
 pub(crate) mod snapshots;

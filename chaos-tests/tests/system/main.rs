@@ -69,6 +69,7 @@ mod multi_container_pods;
 mod network_policies;
 mod networks;
 mod node_calls;
+mod profiles;
 mod proxy;
 mod python;
 mod remote;

@@ -16,6 +16,7 @@ pub mod logs;
 pub mod network;
 mod own_connection;
 mod ports;
+mod profile;
 mod router;
 mod tunnel;
 mod usage;

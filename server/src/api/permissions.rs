@@ -237,7 +237,7 @@ pub enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 23] = [
+const ALWAYS_AUDITED: [&str; 24] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Tokens/CreateForSandbox",

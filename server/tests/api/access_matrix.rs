@@ -432,6 +432,7 @@ async fn the_edit_role_can_read_the_cluster_status_but_not_snapshots_hashes_or_t
         ("/boss.v1.Cluster/SaveSnapshot", Decision::Denied),
         ("/boss.v1.Cluster/CheckHashes", Decision::Denied),
         ("/boss.v1.Audit/Read", Decision::Denied),
+        ("/boss.v1.Profiles/Collect", Decision::Denied),
     ] {
         assert_eq!(probe(&channel, method, Some(&ann)).await, expected, "{method}");
     }
