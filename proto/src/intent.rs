@@ -83,6 +83,17 @@ words! {
 }
 
 impl SandboxClass {
+    /// The aliases of `microvm`, which name runtimes that Boss does not use.
+    const OTHER_VM_RUNTIMES: [&'static str; 6] =
+        ["firecracker", "cloud-hypervisor", "kata", "kata-qemu", "kata-clh", "kata-fc"];
+
+    /// Returns a warning if the text is an alias that suggests another VM runtime than QEMU.
+    #[must_use]
+    pub fn alias_warning(text: &str) -> Option<String> {
+        let is_alias = Self::OTHER_VM_RUNTIMES.iter().any(|name| name.eq_ignore_ascii_case(text));
+        is_alias.then(|| format!("class {text} means microvm, which runs in QEMU: use microvm"))
+    }
+
     /// Parses a class or one of its aliases, ignoring case.
     pub fn from_user(text: &str) -> Result<Self, UnknownWord> {
         let lower = text.to_ascii_lowercase();
@@ -90,7 +101,7 @@ impl SandboxClass {
             "baremetal" | "bare-metal" | "metal" => Ok(Self::Process),
             "containerd" | "runc" => Ok(Self::Container),
             "wasmtime" => Ok(Self::Wasm),
-            "firecracker" | "cloud-hypervisor" => Ok(Self::Microvm),
+            name if Self::OTHER_VM_RUNTIMES.contains(&name) => Ok(Self::Microvm),
             "qemu" | "libvirt" => Ok(Self::Vm),
             _ => lower.parse().map_err(|_: UnknownWord| UnknownWord {
                 what: "sandbox class",

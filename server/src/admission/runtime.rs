@@ -26,9 +26,6 @@ pub(crate) const MIN_ISOLATION_LABEL: &str = "boss.dev/min-isolation";
 pub(crate) const BUILT_IN: [(&str, &str, Isolation); 2] =
     [("docker", "docker", Isolation::Namespaced), ("gvisor", "runsc", Isolation::RuntimeSandboxed)];
 
-/// Aliases that name a hypervisor which Boss does not use.
-const OTHER_HYPERVISORS: [&str; 2] = ["firecracker", "cloud-hypervisor"];
-
 /// The typical memory overhead of the guest kernel and QEMU. The kernel's page tables and
 /// descriptors add another 32nd of the pod's memory.
 const MACHINE_OVERHEAD_MIB: u64 = 160;
@@ -73,7 +70,11 @@ impl AdmissionContext<'_> {
         let class = self.runtime_class(&name);
         if class.is_none() && !name.is_empty() {
             let problem = format!("RuntimeClass {name:?} not found");
-            let hint = "`bossctl get runtimeclasses` lists them";
+            let hint = if SandboxClass::alias_warning(&name).is_some() {
+                "for a virtual machine, set spec.sandboxClass to microvm instead"
+            } else {
+                "`bossctl get runtimeclasses` lists them"
+            };
             return report.add("spec.runtimeClassName", problem, hint);
         }
         let handler = class.map_or("", |class| &class.handler);
@@ -240,10 +241,8 @@ impl AdmissionContext<'_> {
     /// alias.
     pub(super) fn warn_about_alias(&self, object: &Object) {
         let Some(spec) = references::spec_of(object) else { return };
-        let mut classes = [&spec.sandbox_class, &spec.runtime_class].into_iter();
-        let is_alias = |class: &&String| OTHER_HYPERVISORS.contains(&&*class.to_ascii_lowercase());
-        if let Some(alias) = classes.find(is_alias) {
-            let message = format!("class {alias} means microvm, which runs in QEMU: use microvm");
+        let mut classes = [spec.sandbox_class.as_str(), spec.runtime_class.as_str()].into_iter();
+        if let Some(message) = classes.find_map(SandboxClass::alias_warning) {
             self.warn("system:pods", message);
         }
     }

@@ -290,7 +290,8 @@ fn a_spec_that_contradicts_its_runtime_class_or_namespace_is_rejected() {
 #[test]
 fn aliases_of_other_hypervisors_warn_once() {
     let view = cluster();
-    for (class, count) in [("Firecracker", 1), ("cloud-hypervisor", 1), ("microvm", 0)] {
+    let aliases = ["Firecracker", "cloud-hypervisor", "kata", "kata-qemu", "kata-clh", "kata-fc"];
+    for (class, count) in aliases.map(|alias| (alias, 1)).into_iter().chain([("microvm", 0)]) {
         let manifest = web_pod("default", &format!("sandboxClass: {class}"));
         for to_write in [create_request, apply_request] {
             let messages = warnings(&write(&view, to_write(&manifest)).unwrap());
