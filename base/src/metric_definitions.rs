@@ -208,6 +208,20 @@ pub mod server {
     }
 }
 
+/// Metrics of the agent, exported by nodes that set `metrics.listen`.
+pub mod node {
+    define! {
+        /// Images that containers needed, by result: hit (all layers were on the node), miss or error.
+        Counter IMAGE_REQUESTS: Count = "boss_node_image_requests_total", by "result";
+        /// Duration of each successful phase of a container's start: volumes, image, network, create and start.
+        Histogram START_PHASE_SECONDS: Seconds = "boss_node_start_phase_seconds", by "class", "phase";
+        /// Running containers of all classes, as of the latest usage sample.
+        Gauge SANDBOXES: Count = "boss_node_sandboxes";
+        /// Time to sample the usage of the node and its pods.
+        Histogram SAMPLING_SECONDS: Seconds = "boss_node_sampling_seconds";
+    }
+}
+
 /// Metrics of `bossctl verify --canary`.
 pub mod verify {
     define! {
@@ -228,13 +242,13 @@ pub mod verify {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::{raft, server, verify};
+    use super::{node, raft, server, verify};
     use crate::telemetry::Definition;
 
     const PAGE: &str = include_str!("../../docs/operate/metrics.md");
 
     fn all() -> impl Iterator<Item = &'static Definition> {
-        [raft::ALL, server::ALL, verify::ALL].into_iter().flatten()
+        [raft::ALL, server::ALL, node::ALL, verify::ALL].into_iter().flatten()
     }
 
     #[test]
@@ -248,6 +262,7 @@ mod tests {
         let groups = [
             ("boss_raft_", raft::ALL),
             ("boss_server_", server::ALL),
+            ("boss_node_", node::ALL),
             ("boss_verify_", verify::ALL),
         ];
         for (prefix, group) in groups {

@@ -17,6 +17,11 @@ const SECONDS_BUCKETS: [f64; 15] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     10.0,
 ];
+/// The bucket boundaries of the phases of a container's start, which include image pulls.
+const START_BUCKETS: [f64; 16] = [
+    0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0,
+    300.0,
+];
 /// The bucket boundaries of all other histograms: powers of four.
 const COUNT_BUCKETS: [f64; 9] = [1.0, 4.0, 16.0, 64.0, 256.0, 1_024.0, 4_096.0, 16_384.0, 65_536.0];
 /// The name suffix of time histograms.
@@ -102,6 +107,10 @@ pub fn init_metrics() -> Result<Metrics, Error> {
                 Matcher::Suffix(SECONDS_SUFFIX.to_owned()),
                 &SECONDS_BUCKETS,
             )
+        })
+        .and_then(|builder| {
+            let name = crate::metric_definitions::node::START_PHASE_SECONDS;
+            builder.set_buckets_for_metric(Matcher::Full(name.to_owned()), &START_BUCKETS)
         })
         .map_err(Error::Metrics)?;
     builder.install_recorder().map(Metrics).map_err(Error::Metrics)

@@ -39,7 +39,7 @@ pub const PUBLIC_PORTS: &str = "boss.dev/public-ports";
 /// The `Host` header that the sandbox proxy sends to the pod. `${PORT}` is replaced by the port.
 pub const PROXY_HOST: &str = "boss.dev/proxy-host";
 
-/// If `true`, the pod's node keeps a history of its resource usage.
+/// If `true`, the pod's node samples its usage every 5 seconds, and includes its disk usage.
 pub const USAGE_HISTORY: &str = "boss.dev/usage-history";
 
 /// The attributes of an E2B sandbox. E2B's API knows only pods that have it.

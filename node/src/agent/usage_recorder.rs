@@ -118,7 +118,11 @@ impl Series {
         let Some(before) = self.cpu.replace(cpu) else { return };
         let spent = cpu.total.saturating_sub(before.total);
         let rate = spent.as_micros() * 1_000 / (cpu.at - before.at).as_micros().max(1);
-        let usage = v1::Usage { cpu_millis: u32::try_from(rate).unwrap_or(u32::MAX), memory_bytes };
+        let usage = v1::Usage {
+            cpu_millis: u32::try_from(rate).unwrap_or(u32::MAX),
+            memory_bytes,
+            ..Default::default()
+        };
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
@@ -140,6 +144,9 @@ mod tests {
             series.push(index.into(), cpu, 7);
         }
         assert_eq!((series.samples.len(), series.samples[0].unix_seconds), (SAMPLES_MAX, 280));
-        assert_eq!(series.samples[0].usage, Some(v1::Usage { cpu_millis: 250, memory_bytes: 7 }));
+        assert_eq!(
+            series.samples[0].usage,
+            Some(v1::Usage { cpu_millis: 250, memory_bytes: 7, ..Default::default() })
+        );
     }
 }

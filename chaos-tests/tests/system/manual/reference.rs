@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, env, fmt::Write, fs, path::Path};
 
 use boss_base::{
-    metric_definitions::{raft, server, verify},
+    metric_definitions::{node, raft, server, verify},
     telemetry::Definition,
 };
 use boss_proto::{
@@ -329,8 +329,12 @@ fn alert_rows() -> String {
 }
 
 fn metric_tables() -> String {
-    let groups: [(&str, &[Definition]); 3] =
-        [("Consensus and state", raft::ALL), ("The API", server::ALL), ("The canary", verify::ALL)];
+    let groups: [(&str, &[Definition]); 4] = [
+        ("Consensus and state", raft::ALL),
+        ("The API", server::ALL),
+        ("Nodes", node::ALL),
+        ("The canary", verify::ALL),
+    ];
     let tables = groups.map(|(title, metrics)| {
         let mut text =
             format!("## {title}\n\n| name | kind | labels | description |\n|---|---|---|---|\n");

@@ -59,6 +59,8 @@ impl Sampler {
             namespace: self.engine.namespace.clone(),
             window_seconds_max: WINDOW_SECONDS,
             pod_uid: pod.metadata.unwrap_or_default().uid,
+            current_only: true,
+            ..v1::UsageRequest::default()
         };
         Ok(Box::pin(self.engine.client.usage(request)).await?.pods.pop())
     }

@@ -20,6 +20,7 @@ pub(super) async fn get(call: &RestRequest, id: &str) -> Reply {
         namespace: call.caller.namespace.clone(),
         window_seconds_max: 30,
         pod_uid: pod.metadata.unwrap_or_default().uid,
+        ..v1::UsageRequest::default()
     };
     let response = call.caller.client.usage(request).await?;
     let v1::PodUsage { usage, mut history, disk_bytes, disk_capacity_bytes, .. } =

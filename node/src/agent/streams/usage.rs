@@ -204,7 +204,7 @@ fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1
         });
     }
     let node = measure(&Source::Node).map(|(used, _)| used);
-    v1::UsageResponse { pods: pods.into_values().collect(), node }
+    v1::UsageResponse { pods: pods.into_values().collect(), node, ..Default::default() }
 }
 
 /// The usage between two samples, and the time between them. A guest's counter may decrease or be
@@ -214,7 +214,14 @@ fn rate(before: &Sample, after: &Sample) -> (v1::Usage, Duration) {
     let spent = after.usage.cpu_time.saturating_sub(before.usage.cpu_time);
     let cpu_millis = u32::try_from(spent.as_micros() * 1_000 / window.as_micros().max(1));
     let memory_bytes = after.usage.memory_bytes;
-    (v1::Usage { cpu_millis: cpu_millis.unwrap_or(u32::MAX), memory_bytes }, window)
+    (
+        v1::Usage {
+            cpu_millis: cpu_millis.unwrap_or(u32::MAX),
+            memory_bytes,
+            ..Default::default()
+        },
+        window,
+    )
 }
 
 #[cfg(test)]
@@ -249,7 +256,10 @@ mod tests {
         let cpu: Vec<u32> =
             pod.containers.iter().map(|entry| entry.usage.unwrap().cpu_millis).collect();
         assert_eq!((cpu, pod.window_millis), (vec![500, 100, 0], 2_000));
-        assert_eq!(pod.usage, Some(v1::Usage { cpu_millis: 600, memory_bytes: 300 }));
+        assert_eq!(
+            pod.usage,
+            Some(v1::Usage { cpu_millis: 600, memory_bytes: 300, ..Default::default() })
+        );
     }
 
     #[test]

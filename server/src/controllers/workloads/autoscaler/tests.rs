@@ -64,7 +64,11 @@ spec: {{scaleTargetRef: {{@Deployment, name: web}}, maxReplicas: 20, {spec}}}",
         let running = self.world.pods(|phase| phase == "Running");
         let running = running.iter().filter(|pod| !pod.is_terminating());
         let pods = running.zip(cpu_millis).map(|(pod, cpu_millis)| {
-            let usage = Some(Usage { cpu_millis: *cpu_millis, memory_bytes: 100 << 20 });
+            let usage = Some(Usage {
+                cpu_millis: *cpu_millis,
+                memory_bytes: 100 << 20,
+                ..Usage::default()
+            });
             PodUsage {
                 namespace: "default".to_owned(),
                 name: pod.key.name.clone(),
