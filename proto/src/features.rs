@@ -62,6 +62,8 @@ words! {
         DownwardApi = "volumes.downwardAPI",
         /// Persistent volume claims.
         PersistentVolumes = "volumes.persistentVolumeClaim",
+        /// Image volumes.
+        ImageVolumes = "volumes.image",
         /// Mounting a subPath of a volume.
         SubPath = "volumeMounts.subPath",
         /// Mount propagation between a container and its host.
@@ -324,7 +326,8 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         ttl_seconds_after_finished,
         priority_class_name,
         on_partition,
-        // These three only concern the scheduler.
+        // These four only concern the scheduler.
+        scheduler_name: _,
         topology_spread_constraints: _,
         priority: _,
         preemption_policy: _,
@@ -414,6 +417,7 @@ fn collect_from_volume(
         projected,
         downward_api,
         persistent_volume_claim,
+        image,
     } = volume;
     let has_options = empty_dir.as_ref().is_some_and(|source| !source.mount_options.is_empty());
     for (is_used, feature, name) in [
@@ -425,6 +429,7 @@ fn collect_from_volume(
         (projected.is_some(), Feature::Projected, "projected"),
         (downward_api.is_some(), Feature::DownwardApi, "downwardAPI"),
         (persistent_volume_claim.is_some(), Feature::PersistentVolumes, "persistentVolumeClaim"),
+        (image.is_some(), Feature::ImageVolumes, "image"),
     ] {
         features.add(is_used, feature, format_args!("{field}.{name}"));
     }

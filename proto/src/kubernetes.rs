@@ -199,7 +199,7 @@ fn reshape(
     match message {
         "ObjectMeta" => keep_own_preconditions(fields, path),
         "OwnerReference" if custom::has_custom_version(fields) => qualify_owner(fields),
-        "PodSpec" => pods::adapt_spec(fields),
+        "PodSpec" => pods::adapt_spec(fields, path, report),
         "Container" => pods::drop_overridden_variables(fields, path, report),
         "HorizontalPodAutoscalerSpec" => adapt_v1_autoscaler(fields),
         "Capabilities" => pods::capitalize_capabilities(fields),

@@ -30,6 +30,7 @@ pub mod prefix;
 pub mod quantity;
 pub mod references;
 pub mod released;
+pub mod scheduling;
 pub mod schema;
 pub mod security;
 pub mod selector;

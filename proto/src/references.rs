@@ -63,6 +63,16 @@ pub fn claims(spec: &PodSpec) -> BTreeSet<&str> {
     sources.map(|claim| claim.claim_name.as_str()).collect()
 }
 
+/// Returns the images of the pod's init containers, containers and image volumes, as written.
+pub fn images(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    let containers = spec.init_containers.iter().chain(&spec.containers);
+    let volumes = spec.volumes.iter().filter_map(|volume| volume.image.as_ref());
+    containers
+        .map(|container| container.image.as_str())
+        .chain(volumes.map(|source| source.reference.as_str()))
+        .filter(|image| !image.is_empty())
+}
+
 /// Returns the service account tokens that the pod's volumes request.
 pub fn tokens(spec: &PodSpec) -> impl Iterator<Item = &ServiceAccountTokenProjection> {
     let projected = spec.volumes.iter().filter_map(|volume| volume.projected.as_ref());

@@ -77,12 +77,9 @@ pub fn name_of(image: &str) -> Option<&str> {
     image.strip_prefix(IMAGE_PREFIX)
 }
 
-/// The snapshots that the containers of a pod start from.
+/// The snapshots that the containers of a pod start from, or that it mounts as image volumes.
 pub fn used_by(spec: &PodSpec) -> impl Iterator<Item = &str> {
-    spec.init_containers
-        .iter()
-        .chain(&spec.containers)
-        .filter_map(|container| name_of(&container.image))
+    crate::references::images(spec).filter_map(name_of)
 }
 
 /// Whether the pod is about to be replaced by one that is restored from a snapshot.

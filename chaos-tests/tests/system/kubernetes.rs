@@ -60,7 +60,7 @@ spec:
     metadata: {labels: {app: web}}
     spec:
       priorityClassName: shop-front
-      schedulerName: default-scheduler
+      schedulerName: other
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:

@@ -174,7 +174,7 @@ mod tests {
     fn the_support_of_kubernetes_fields_is_shown() {
         for (path, expected) in [
             ("pod.spec.nodeSelector", "KUBERNETES:  honoured"),
-            ("pod.spec.schedulerName", "KUBERNETES:  without effect here"),
+            ("pod.spec.setHostnameAsFQDN", "KUBERNETES:  without effect here"),
             ("pod.spec.securityContext.seLinuxOptions", "KUBERNETES:  refused: is not supported"),
         ] {
             let text = explain(path, false).unwrap();

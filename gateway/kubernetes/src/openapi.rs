@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(patch["patch"][GVK], gvk);
         let fields = &document["components"]["schemas"]["dev.boss.v1.PodSpec"]["properties"];
         for (field, expected) in [
-            ("schedulerName", "no effect"),
+            ("setHostnameAsFQDN", "no effect"),
             ("schedulingGates", "Refused"),
             ("sandboxClass", "extension"),
             ("dnsPolicy", "ClusterFirst"),

@@ -244,6 +244,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.priorityClassName", Class::Harmless),
     ("spec.onPartition", Class::Harmless),
     ("spec.topologySpreadConstraints", Class::Harmless),
+    ("spec.schedulerName", Class::Harmless),
     // Only the servers set these fields.
     ("spec.priority", Class::Harmless),
     ("spec.preemptionPolicy", Class::Harmless),

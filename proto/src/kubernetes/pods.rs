@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use super::{ConversionReport, rename, table};
 use crate::{
     intent::{NetworkMode, RestartPolicy, SandboxClass},
+    scheduling::SchedulerProfile,
     schema,
     v1::Network,
 };
@@ -41,7 +42,8 @@ pub fn open_network() -> Network {
     Network { mode: NetworkMode::Nat.as_str().to_owned(), egress, ..Default::default() }
 }
 
-pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
+pub(super) fn adapt_spec(spec: &mut Map<String, Value>, path: &str, report: &mut ConversionReport) {
+    adapt_scheduler_name(spec, path, report);
     drop_unnamed_pull_secrets(spec);
     // If an isolation level is set, defaulting derives the class from it.
     if !spec.contains_key("isolation") {
@@ -53,6 +55,18 @@ pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
     if let Some(original) = spec.remove("affinity") {
         spec.extend(adapt_affinity(original).map(|affinity| ("affinity".to_owned(), affinity)));
     }
+}
+
+/// Keeps `schedulerName` only if it changes the scheduling. Earlier releases stored no name, so
+/// storing the others would roll out every workload whose manifest is applied again.
+fn adapt_scheduler_name(spec: &mut Map<String, Value>, path: &str, report: &mut ConversionReport) {
+    let Some(name) = spec.get("schedulerName").and_then(Value::as_str) else { return };
+    match name.parse::<SchedulerProfile>() {
+        Ok(SchedulerProfile::MostAllocated | SchedulerProfile::LeastAllocated) => return,
+        Err(_) if !name.is_empty() => report.ignore(format!("{path}.schedulerName")),
+        Ok(SchedulerProfile::Default) | Err(_) => {}
+    }
+    spec.remove("schedulerName");
 }
 
 /// Drops the entries that charts render when no pull secret is configured.

@@ -189,7 +189,7 @@ mod tests {
         for (message, field, expected) in [
             ("PodSpec", "nodeSelector", Some(Becomes::Honoured)),
             ("PodSpec", "serviceAccount", Some(Becomes::Honoured)),
-            ("PodSpec", "schedulerName", Some(Becomes::WithoutEffect(""))),
+            ("PodSpec", "setHostnameAsFQDN", Some(Becomes::WithoutEffect(""))),
             ("PodSpec", "sandboxClass", None),
             ("PodSpec", "nonsense", None),
         ] {

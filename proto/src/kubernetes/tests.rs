@@ -37,7 +37,7 @@ kind: Pod
 metadata: {name: web, resourceVersion: '', creationTimestamp: null}
 spec:
   serviceAccount: robot
-  schedulerName: default-scheduler
+  schedulerName: other
   priority: 0
   topologySpreadConstraints:
     - {maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway, nodeTaintsPolicy: Honor}

@@ -233,8 +233,12 @@ impl Field {
             (Field::ClusterIp, Some(Body::Service(service))) => {
                 service.spec.as_ref().map_or("", |spec| &spec.cluster_ip)
             }
-            (Field::SchedulerName, _) => {
-                preserved_text(metadata, "/spec/schedulerName").unwrap_or("default-scheduler")
+            (Field::SchedulerName, Some(Body::Pod(pod))) => {
+                let stored = pod.spec.as_ref().map(|spec| spec.scheduler_name.as_str());
+                stored
+                    .filter(|name| !name.is_empty())
+                    .or_else(|| preserved_text(metadata, "/spec/schedulerName"))
+                    .unwrap_or("default-scheduler")
             }
             (Field::Type, Some(Body::Secret(secret))) => &secret.r#type,
             (field, Some(Body::Event(event))) => event_value(field, event),

@@ -89,6 +89,7 @@ fn check_volume(index: usize, volume: &Volume, report: &mut Report<'_>) {
         projected: _,
         downward_api: _,
         persistent_volume_claim: _,
+        image: _,
     } = volume;
     if host_path.is_some() {
         report(&format!("spec.volumes[{index}].hostPath"), "is a directory of the host");

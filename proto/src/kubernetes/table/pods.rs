@@ -11,7 +11,7 @@ const OPTIONAL: &[&str] = &["optional"];
 /// The default file mode, 0644 in octal.
 const FILE_MODE: u32 = 420;
 
-const VOLUME_SOURCES: [&str; 23] = [
+const VOLUME_SOURCES: [&str; 22] = [
     "awsElasticBlockStore",
     "azureDisk",
     "azureFile",
@@ -25,7 +25,6 @@ const VOLUME_SOURCES: [&str; 23] = [
     "gcePersistentDisk",
     "gitRepo",
     "glusterfs",
-    "image",
     "iscsi",
     "nfs",
     "photonPersistentDisk",
@@ -80,7 +79,7 @@ fn spec() -> Vec<Row> {
             .keeps_zero(&["shareProcessNamespace"])
             .ignored(json!({
                 "evictionResponders": "any", "os": {"name": "string"},
-                "readinessGates": [{"conditionType": "string"}], "schedulerName": "string",
+                "readinessGates": [{"conditionType": "string"}],
                 "schedulingGroup": "any", "setHostnameAsFQDN": "boolean",
             }))
             .refused(
