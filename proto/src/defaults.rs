@@ -150,7 +150,10 @@ fn fill_service(service: &mut v1::Service) {
 pub fn normalize(object: &mut Object) {
     object.body.iter_mut().for_each(quantities::round);
     match object.body.as_mut() {
-        Some(Body::Pod(pod)) => pod.spec.iter_mut().for_each(normalize_pod),
+        Some(Body::Pod(pod)) => {
+            pod.spec.iter_mut().for_each(normalize_pod);
+            pod.spec.iter_mut().for_each(class::resolve_network_alias);
+        }
         Some(Body::Secret(secret)) => fill_secret(secret),
         Some(body) => workload::normalize(body),
         None => {}
@@ -211,6 +214,12 @@ pub fn forget_older_fields(stored: &Object, object: &mut Object, written: &Value
 
 /// Fills in the defaults of a pod spec.
 pub fn fill_pod(spec: &mut v1::PodSpec) {
+    fill_template_spec(spec);
+    class::resolve_network_alias(spec);
+}
+
+/// A template keeps the alias of its network mode, because a stored template must keep its hash.
+fn fill_template_spec(spec: &mut v1::PodSpec) {
     security::write_older_fields(spec);
     class::fill(spec);
     set_if_empty(&mut spec.restart_policy, RestartPolicy::Never.as_str());

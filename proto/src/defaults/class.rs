@@ -24,6 +24,21 @@ pub(super) fn fill(spec: &mut PodSpec) {
     set_if_empty(&mut spec.network.get_or_insert_default().mode, network.as_str());
 }
 
+/// Replaces the aliases of the mode `nat`, so that policies, Services and agents see one name for
+/// the pod network. Only a virtual machine is attached to it by a tap device.
+pub(super) fn resolve_network_alias(spec: &mut PodSpec) {
+    let is_alias = match spec.network.as_ref().and_then(|network| network.mode.parse().ok()) {
+        Some(NetworkMode::Bridge | NetworkMode::Overlay) => true,
+        Some(NetworkMode::Tap) => {
+            matches!(class_of(spec), Ok(SandboxClass::Microvm | SandboxClass::Vm))
+        }
+        Some(NetworkMode::Host | NetworkMode::None | NetworkMode::Nat) | None => false,
+    };
+    if is_alias {
+        spec.network.get_or_insert_default().mode = NetworkMode::Nat.to_string();
+    }
+}
+
 /// Lets the scheduler choose the class if the pod is a container that needs more isolation than
 /// namespaces give.
 pub fn open_class(spec: &mut PodSpec) {
@@ -75,6 +90,8 @@ pub fn class_of(spec: &PodSpec) -> Result<SandboxClass, ClassProblem> {
     let artifact = spec.artifact.as_ref().and_then(|artifact| artifact.r#type.parse().ok());
     let has_module = spec.containers.iter().any(|container| container.wasm.is_some());
     Ok(match artifact {
+        Some(ArtifactType::KernelImage) => SandboxClass::Vm,
+        Some(ArtifactType::RemoteTemplate) => SandboxClass::Remote,
         _ if !is_isolated => SandboxClass::Process,
         Some(ArtifactType::WasmModule) => SandboxClass::Wasm,
         Some(ArtifactType::DiskImage | ArtifactType::RootFsImage) => SandboxClass::Vm,

@@ -1,6 +1,6 @@
 //! Defaults of workloads and of the pods in their templates.
 
-use super::{fill_claim, fill_pod, normalize_pod, set_if_empty};
+use super::{fill_claim, fill_template_spec, normalize_pod, set_if_empty};
 use crate::{
     builds,
     intent::RestartPolicy,
@@ -154,7 +154,7 @@ fn fill_cron_job(spec: &mut v1::CronJobSpec) {
 fn fill_template(template: Option<&mut PodTemplateSpec>, restart: RestartPolicy) {
     let Some(spec) = template.and_then(|template| template.spec.as_mut()) else { return };
     set_if_empty(&mut spec.restart_policy, restart.as_str());
-    fill_pod(spec);
+    fill_template_spec(spec);
 }
 
 /// Defaults a missing selector to the labels of the template.
