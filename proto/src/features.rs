@@ -12,8 +12,9 @@ use std::fmt;
 
 pub use self::operations::operations_of;
 use crate::{
-    intent::{DnsPolicy, OnPartition, RunState, words},
+    intent::{DnsPolicy, OnPartition, RunState, SandboxClass, words},
     lifetime::ExpiryAction,
+    security,
     v1::{PodSpec, Provider, Volume},
 };
 
@@ -100,6 +101,8 @@ words! {
         NoNewPrivileges = "securityContext.allowPrivilegeEscalation",
         /// Seccomp profiles.
         Seccomp = "securityContext.seccompProfile",
+        /// Seccomp profiles that are installed on the node.
+        LocalhostSeccomp = "seccompProfile.localhostProfile",
         /// Confinement by AppArmor.
         AppArmor = "securityContext.appArmorProfile",
         /// Per-pod sysctls.
@@ -267,6 +270,21 @@ pub fn features_of(spec: &PodSpec) -> Vec<Needed> {
     features.0
 }
 
+/// Returns the feature that a pod with a named seccomp profile needs. The scheduler and the agent
+/// check it. [`features_of`] omits it, because released apply versions bind such pods without it.
+#[must_use]
+pub fn localhost_seccomp_of(spec: &PodSpec) -> Option<Needed> {
+    let mut containers = spec.containers.iter().chain(&spec.init_containers);
+    // The class process ignores `syscallPolicy`, with a warning.
+    let is_needed = containers
+        .any(|container| security::localhost_profile(spec, container).is_some())
+        && SandboxClass::resolve(spec) != Ok(SandboxClass::Process);
+    is_needed.then(|| Needed {
+        feature: Feature::LocalhostSeccomp,
+        field: "securityContext.seccompProfile or spec.security.syscallPolicy".to_owned(),
+    })
+}
+
 /// Collects features in the order of their fields.
 #[derive(Default)]
 struct FeatureCollector(Vec<Needed>);
@@ -338,7 +356,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         idle,
         // The servers implement this.
         recovery: _,
-        // Implied by the artifact type DiskImage, which providers declare separately.
+        // Implied by the artifact type, which providers declare separately.
         virtual_machine: _,
         // These select the provider in other ways.
         runtime_class_name: _,

@@ -187,7 +187,7 @@ words! {
         DiskImage = "DiskImage",
         /// A kernel.
         KernelImage = "KernelImage",
-        /// A template of a remote service.
+        /// The pod template of a pool in a remote cluster.
         RemoteTemplate = "RemoteTemplate",
     }
 }
@@ -201,11 +201,11 @@ words! {
         None = "none",
         /// Outbound connections through NAT.
         Nat = "nat",
-        /// A bridge on the host.
+        /// An alias of `nat`, and Docker's name for it.
         Bridge = "bridge",
-        /// A tap device.
+        /// An alias of `nat` for virtual machines.
         Tap = "tap",
-        /// An overlay between nodes.
+        /// An alias of `nat`, which spans nodes.
         Overlay = "overlay",
     }
 }

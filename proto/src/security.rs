@@ -10,6 +10,10 @@ use crate::{
     v1::{Container, Network, PodSpec, SeccompProfile, Security},
 };
 
+/// The prefix of the named seccomp profiles that replace the default profile. They can allow more
+/// than it does, so policies treat them as `Unconfined`.
+pub const UNCONFINED_PROFILES: &str = "unconfined/";
+
 /// The effective security settings of one container. Its own security context takes precedence over
 /// the pod's, and both over the legacy fields of `spec.security`. The legacy fields also mirror the
 /// least secure container, so they apply only if no container sets the value.
@@ -28,9 +32,9 @@ pub struct Effective {
 pub enum Seccomp {
     /// The provider's default profile.
     Default,
-    /// A profile that is installed on the node.
+    /// The default profile, and one that is installed on the node.
     Localhost,
-    /// No filter.
+    /// No filter, or only a profile in [`UNCONFINED_PROFILES`].
     Unconfined,
 }
 
@@ -56,8 +60,10 @@ impl Seccomp {
     fn from_profile(profile: &SeccompProfile) -> Self {
         match profile.r#type.as_str() {
             "RuntimeDefault" => Self::Default,
-            "Localhost" => Self::Localhost,
-            // Treat a value that validation rejects as the least secure.
+            "Localhost" if !profile.localhost_profile.starts_with(UNCONFINED_PROFILES) => {
+                Self::Localhost
+            }
+            // Also treat a value that validation rejects as the least secure.
             _ => Self::Unconfined,
         }
     }
@@ -83,6 +89,18 @@ impl Effective {
             }),
         }
     }
+}
+
+/// Returns the path of the container's named seccomp profile, relative to the node's directory of
+/// profiles.
+#[must_use]
+pub fn localhost_profile(spec: &PodSpec, container: &Container) -> Option<String> {
+    if let Some(profile) = seccomp_profile(spec, container) {
+        return (profile.r#type == "Localhost").then(|| profile.localhost_profile.clone());
+    }
+    let name = &spec.security.as_ref()?.syscall_policy;
+    (Seccomp::from_policy(name) == Seccomp::Localhost && !sets_seccomp(spec))
+        .then(|| format!("{}.json", name.strip_suffix(".json").unwrap_or(name)))
 }
 
 /// Mirrors the newer fields into the legacy ones, using the least secure container, so that
@@ -190,11 +208,15 @@ fn read_only_root(container: &Container) -> Option<bool> {
 }
 
 fn seccomp(spec: &PodSpec, container: &Container) -> Option<Seccomp> {
+    seccomp_profile(spec, container).map(Seccomp::from_profile)
+}
+
+fn seccomp_profile<'a>(spec: &'a PodSpec, container: &'a Container) -> Option<&'a SeccompProfile> {
     let container_profile =
         container.security_context.as_ref().and_then(|context| context.seccomp_profile.as_ref());
     let pod_profile =
         spec.security_context.as_ref().and_then(|context| context.seccomp_profile.as_ref());
-    container_profile.or(pod_profile).map(Seccomp::from_profile)
+    container_profile.or(pod_profile)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 use boss_proto::{
     intent::SandboxClass,
+    security::UNCONFINED_PROFILES,
     v1::{
         AppArmorProfile, Artifact, Capabilities, Container, ContainerPort, Namespace, Pod,
         PodSecurityContext, PodSpec, SeccompProfile, SecurityContext, Sysctl, Volume,
@@ -229,6 +230,9 @@ fn check_confinement(
     app_armor: Option<&AppArmorProfile>,
     report: &mut Report<'_>,
 ) {
+    if seccomp.is_some_and(|profile| profile.localhost_profile.starts_with(UNCONFINED_PROFILES)) {
+        report(&format!("{field}.seccompProfile.localhostProfile"), "replaces the default profile");
+    }
     for (name, kind) in [
         ("seccompProfile", seccomp.map(|profile| &profile.r#type)),
         ("appArmorProfile", app_armor.map(|profile| &profile.r#type)),
