@@ -1,6 +1,7 @@
 //! The Rust SDK for Boss: one client for a whole cluster, with failover between its servers.
 
 mod account_folder;
+mod accounting;
 mod api;
 mod attach;
 mod bidi_stream;

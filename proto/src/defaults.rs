@@ -50,6 +50,7 @@ pub fn fill(object: &mut Object) {
             | Body::ResourceQuota(_)
             | Body::LimitRange(_)
             | Body::AuditHead(_)
+            | Body::UsageRecord(_)
             | Body::BuildCacheEntry(_)
             | Body::ImageTag(_)
             | Body::ControlPlane(_)

@@ -1,6 +1,7 @@
 //! The data model of Boss: generated messages, their JSON and YAML form, typed names and limits.
 //! Pure: no network, storage or clock.
 
+pub mod accounting;
 pub mod annotations;
 pub mod api_service;
 pub mod audit;

@@ -71,6 +71,7 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::Build => build::BUILD,
         Kind::BuildCacheEntry => build::CACHE_ENTRY,
         Kind::ImageTag => build::IMAGE_TAG,
+        Kind::UsageRecord => return vec!["NAME", "AGE"],
         Kind::SandboxPool => pool::POOL,
         Kind::PriorityClass => service::PRIORITY_CLASS,
         Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
@@ -142,6 +143,9 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::PodSnapshot(pod_snapshot)) => snapshot::cells(pod_snapshot, wide, now),
         Some(Body::Build(object)) => build::cells(object, now),
         Some(Body::BuildCacheEntry(entry)) => build::cache_entry(entry, now),
+        Some(Body::UsageRecord(record)) => {
+            namespace::name_and_age(record.metadata.as_ref(), now).to_vec()
+        }
         Some(Body::ImageTag(tag)) => build::image_tag(tag, now),
         Some(Body::SandboxPool(sandbox_pool)) => pool::pool(sandbox_pool, wide, now),
         Some(Body::PriorityClass(class)) => service::priority_class(class, now),

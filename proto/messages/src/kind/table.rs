@@ -272,6 +272,11 @@ macro_rules! with_kinds {
                 plural: "storageclasses", short: ["sc"], scope: Cluster, name: DnsSubdomain,
                 groups: ["storage.k8s.io"], imported: true,
             }
+            /// The resources that namespaces consumed in an hour or a day.
+            UsageRecord {
+                plural: "usagerecords", short: [], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
             /// Webhooks that may deny a write.
             ValidatingWebhookConfiguration {
                 plural: "validatingwebhookconfigurations", short: [], scope: Cluster, name: DnsSubdomain,

@@ -22,6 +22,7 @@ pub(super) fn check_writer(context: &OperationContext<'_>) -> DecideResult<()> {
         )),
         // An attacker who edits an audit file must not be able to rewrite its recorded head.
         Kind::AuditHead => Err(forbidden("audit log heads are written by the servers only")),
+        Kind::UsageRecord => Err(forbidden("usage records are written by the servers only")),
         _ => Ok(()),
     }
 }

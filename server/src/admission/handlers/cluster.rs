@@ -90,3 +90,4 @@ impl Handler for v1::CertificateSigningRequest {}
 impl Handler for v1::ControlPlane {}
 impl Handler for v1::SealingKey {}
 impl Handler for v1::SigningKey {}
+impl Handler for v1::UsageRecord {}
