@@ -256,6 +256,7 @@ fn pack(
             credential,
             method: method.to_owned(),
             request,
+            traceparent: String::new(),
         });
     }
     message
