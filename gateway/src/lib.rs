@@ -6,5 +6,7 @@ pub mod kubernetes;
 pub mod local;
 pub mod login;
 pub mod manifests;
+pub mod options;
 mod origin;
 pub mod proxy;
+pub mod tokens;

@@ -1,6 +1,7 @@
 //! Parses manifests and reports the effect of applying them, for both `bossctl apply` and the
 //! console.
 
+pub mod diff;
 mod fast_sandbox;
 
 use std::{
@@ -61,6 +62,26 @@ pub fn parse(text: &str) -> Parsed {
         parsed.warnings.extend(parsed.manifests.iter().filter_map(ignored_fields));
     }
     parsed
+}
+
+/// Parses the text that a user has edited, which must still be the object `key`. `resolve` finds
+/// the definition of a custom object.
+pub fn parse_edited(
+    key: &Key,
+    text: &str,
+    resolve: impl FnMut(&mut v1::Object) -> Result<(), String>,
+) -> Result<v1::Object, String> {
+    let objects = manifest::manifests(text).map(|read| read.map(|manifest| manifest.to_replace()));
+    let mut objects =
+        objects.collect::<Result<Vec<_>, _>>().map_err(|error| error.problem.to_string())?;
+    objects.iter_mut().try_for_each(resolve)?;
+    match (objects.pop(), objects.len()) {
+        (Some(object), 0) if object.key().as_ref() == Some(key) => Ok(object),
+        _ => Err(
+            "the manifest must contain only this object: kind, name and namespace cannot change"
+                .into(),
+        ),
+    }
 }
 
 /// Parses a CustomResourceDefinition, so that the same input can have objects of its kind.

@@ -1,8 +1,7 @@
 //! The arguments that control a sandbox's lifetime: expiry, lease, idle timeout, suspension and
 //! reset.
 
-use std::time::Duration;
-
+use boss_gateway::options::seconds;
 use clap::{Args, ValueEnum};
 
 /// The lifetime options of `bossctl run`.
@@ -64,14 +63,4 @@ pub struct NamedPods {
     /// The pods
     #[arg(required = true, value_name = "POD")]
     pub pods: Vec<String>,
-}
-
-/// Parses a duration into whole seconds, rounding up.
-fn seconds(text: &str) -> Result<u32, String> {
-    let time: Duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    match u32::try_from(time.as_nanos().div_ceil(1_000_000_000)) {
-        Ok(0) => Err("the duration must be longer than 0s".to_owned()),
-        Ok(seconds) if seconds <= boss_proto::lifetime::EXPIRY_SECONDS_MAX => Ok(seconds),
-        Ok(_) | Err(_) => Err("the duration must be shorter than ten years".to_owned()),
-    }
 }

@@ -69,17 +69,9 @@ fn parse_edited(key: &Key, original: &str, text: &str) -> Result<Option<v1::Obje
     }
     let invalid =
         |reason: String| Failure::bad_input(format!("cannot use the edited {key}"), reason);
-    let objects = manifest::manifests(text).map(|read| read.map(|manifest| manifest.to_replace()));
-    let mut objects = objects
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| invalid(error.problem.to_string()))?;
-    objects.iter_mut().try_for_each(crate::discovery::resolve).map_err(invalid)?;
-    match (objects.pop(), objects.len()) {
-        (Some(object), 0) if object.key().as_ref() == Some(key) => Ok(Some(object)),
-        _ => Err(invalid(
-            "the file must contain only this object: kind, name and namespace cannot change".into(),
-        )),
-    }
+    boss_gateway::manifests::parse_edited(key, text, crate::discovery::resolve)
+        .map(Some)
+        .map_err(invalid)
 }
 
 async fn write(key: &Key, object: v1::Object, session: &Session) -> Result<(), Failure> {

@@ -1,18 +1,18 @@
 //! `bossctl rollout`: shows the status and history of rollouts, and undoes, pauses, resumes and
 //! restarts them.
 
-mod progress;
-
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use boss_client::{
     Error, Query, WriteOptions,
-    rollout::{blocking, history, is_paused, template_mut},
+    rollout::{
+        blocking, history,
+        progress::{self, Progress},
+    },
     watch::Item,
 };
 use boss_proto::{key::Key, kind::Kind, manifest, object::Resource, v1};
 
-use self::progress::Progress;
 use super::{
     get, pod_selector,
     target::{self, ObjectSelection},
@@ -24,9 +24,6 @@ use crate::{
     session::Session,
     terminal,
 };
-
-/// The annotation that a restart sets, so that the template changes.
-const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 pub(super) async fn run(args: &args::Rollout, session: &Session) -> Result<Exit, Failure> {
     use args::Rollout;
@@ -229,29 +226,11 @@ async fn set_paused(
 }
 
 async fn restart(key: &Key, session: &Session) -> Result<(), Failure> {
-    // Use milliseconds, to distinguish two restarts in quick succession.
-    let now = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(session.now()));
-    let set_restarted_at = |object: &mut v1::Object| {
-        if is_paused(object) {
-            return Err(Failure::new(
-                Exit::Conflict,
-                format!("cannot restart {key}"),
-                "the rollout is paused",
-            )
-            .with_hint("bossctl rollout resume first"));
-        }
-        let template = template_mut(object).ok_or_else(|| {
-            Failure::bad_input(
-                format!("cannot restart {key}"),
-                "this kind does not support rolling restarts",
-            )
-            .with_hint("restart a deployment, a daemon set or a stateful set")
-        })?;
-        let annotations = &mut template.metadata.get_or_insert_default().annotations;
-        annotations.insert(RESTARTED_AT.to_owned(), now.to_string());
-        Ok(())
-    };
-    change(key, DryRun::None, session, set_restarted_at).await?;
+    let options = write_options(DryRun::None);
+    let restarting = session.client.restart_rollout(key, session.now(), &options);
+    terminal::with_spinner("writing", restarting)
+        .await
+        .map_err(|error| Failure::from_client(format!("cannot restart {key}"), &error))?;
     terminal::print(&format!("{}/{} restarted\n", key.kind.plural(), key.name));
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use boss_base::files;
 use boss_client::{Error, Sandbox};
+use boss_gateway::tokens::is_complete_jti;
 use boss_proto::v1::{
     self, TokenServiceAccount, TokenUser, create_token_request::Subject, revoke_request::Target,
 };
@@ -52,18 +53,6 @@ async fn revoke_token(args: args::RevokeToken, session: &Session) -> Result<Exit
     revoke(session, Target::TokenId(id.clone()), reason).await?;
     terminal::print(&format!("token {} is revoked\n", output::clean(&id)));
     Ok(Exit::Ok)
-}
-
-/// Whether `id` is a complete bearer token jti: a UUID, or `login-` and a digest.
-fn is_complete_jti(id: &str) -> bool {
-    let parts: Vec<&str> = id.split('-').collect();
-    let has_digits = |part: &&str| part.bytes().all(|digit| digit.is_ascii_hexdigit());
-    match &parts[..] {
-        ["login", digest] => digest.len() == 32 && has_digits(digest),
-        parts => {
-            parts.iter().map(|part| part.len()).eq([8, 4, 4, 4, 12]) && parts.iter().all(has_digits)
-        }
-    }
 }
 
 async fn create(args: args::CreateToken, session: &Session) -> Result<Exit, Failure> {
@@ -159,19 +148,4 @@ async fn revoke(
     let request = v1::RevokeRequest { target: Some(target), expires_at: None, reason };
     let response = terminal::with_spinner("revoking", session.client.revoke(request)).await;
     response.map_err(|error| Failure::from_client("cannot revoke the credential", &error))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_complete_id_is_a_bearer_token_id() {
-        let digest = "0123456789abcdef0123456789abcdef";
-        assert!(is_complete_jti(&boss_proto::ids::Uid::random().to_string()));
-        assert!(is_complete_jti(&format!("login-{digest}")));
-        for part in ["", "0b0b7d8e", "0b0b7d8e-aaaa-4aaa-8aaa-00000000000", "login-0123", digest] {
-            assert!(!is_complete_jti(part), "{part}");
-        }
-    }
 }

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use boss_gateway::options::{env_file_entry, variable};
+
 use super::manifests;
 use crate::failure::Failure;
 
@@ -33,23 +35,13 @@ pub(super) fn merge(
 ) -> Result<Vec<(String, String)>, Failure> {
     let from_files = file_lines
         .iter()
-        // Accept indentation and `export`, because env files are also sourced by shells.
-        .map(|(location, line)| (location.as_str(), line.trim_start()))
-        .map(|(location, line)| {
-            (location, line.strip_prefix("export ").unwrap_or(line).trim_start())
-        })
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        .filter_map(|(location, line)| Some((location.as_str(), env_file_entry(line)?)));
     let mut variables: Vec<(String, String)> = Vec::new();
     for (location, line) in from_files.chain(options.iter().map(|line| ("--env", line.as_str()))) {
-        let (name, value) = match line.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            // A bare name takes its value from this process's environment, if set.
-            None => (line.trim_end(), lookup(line.trim_end())),
-        };
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            let reason = format!("{name:?} is not a variable name: write NAME=VALUE");
-            return Err(Failure::bad_input(format!("cannot use {location}"), reason));
-        }
+        let (name, value) = variable(line)
+            .map_err(|reason| Failure::bad_input(format!("cannot use {location}"), reason))?;
+        // A bare name takes its value from this process's environment, if set.
+        let value = value.map(str::to_owned).or_else(|| lookup(name));
         variables.retain(|(existing, _)| existing != name);
         variables.extend(value.map(|value| (name.to_owned(), value)));
     }

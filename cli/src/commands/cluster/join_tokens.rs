@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use boss_gateway::tokens::{JOIN_TOKEN_HEADERS, join_token_cells};
 use boss_proto::v1;
 
 use super::write_private;
@@ -63,82 +64,7 @@ pub(in crate::commands) async fn list(session: &Session) -> Result<Exit, Failure
     let tokens = session.client.join_tokens().await;
     let tokens =
         tokens.map_err(|error| Failure::from_client("cannot list join tokens", &error))?.tokens;
-    let rows: Vec<_> = tokens.iter().map(row).collect();
-    terminal::print(&output::plain(&["ID", "FOR", "STATE", "USED-BY", "UNTIL", "BY"], &rows));
+    let rows: Vec<_> = tokens.iter().map(join_token_cells).collect();
+    terminal::print(&output::plain(&JOIN_TOKEN_HEADERS, &rows));
     Ok(Exit::Ok)
-}
-
-fn row(token: &v1::JoinToken) -> Vec<String> {
-    let expiry =
-        token.expires_at.as_ref().map(|time| output::rfc3339(time.seconds)).unwrap_or_default();
-    vec![
-        token.id.clone(),
-        output::clean(&purpose(token)),
-        state(token),
-        output::clean(&used_by(token)),
-        expiry,
-        output::clean(&token.created_by),
-    ]
-}
-
-/// Describes the server or nodes that the token admits.
-fn purpose(token: &v1::JoinToken) -> String {
-    match &token.node {
-        None if token.replaces_server_id != 0 => {
-            format!("a server that replaces {}", token.replaces_server_id)
-        }
-        None => "a server".to_owned(),
-        Some(scope) if !scope.name.is_empty() => format!("node {}", scope.name),
-        Some(scope) if !scope.name_prefix.is_empty() => format!("nodes {}*", scope.name_prefix),
-        Some(_) => "nodes".to_owned(),
-    }
-}
-
-fn used_by(token: &v1::JoinToken) -> String {
-    match &token.node {
-        Some(scope) if scope.uses > 0 => format!("node {}", scope.last_node),
-        None if token.server_id != 0 => format!("server {}", token.server_id),
-        _ => String::new(),
-    }
-}
-
-/// Returns the token's state. Expiry is not shown: only the leader decides that, by registry time.
-fn state(token: &v1::JoinToken) -> String {
-    match &token.node {
-        _ if token.revoked => "revoked".to_owned(),
-        Some(scope) => format!("used {}/{}", scope.uses, scope.uses_max),
-        None if token.server_id != 0 => "used".to_owned(),
-        None => "unused".to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_used_token_names_its_server() {
-        let token = v1::JoinToken {
-            id: "t1".into(),
-            server_id: 4,
-            created_by: "admin".into(),
-            ..Default::default()
-        };
-        assert_eq!(row(&token), ["t1", "a server", "used", "server 4", "", "admin"]);
-        assert_eq!(state(&v1::JoinToken { revoked: true, ..Default::default() }), "revoked");
-        assert_eq!(state(&v1::JoinToken::default()), "unused");
-    }
-
-    #[test]
-    fn a_node_token_shows_its_scope_and_use_count() {
-        let scope = v1::NodeScope {
-            name_prefix: "ci-".into(),
-            uses_max: 5,
-            uses: 2,
-            last_node: "ci-2".into(),
-            ..Default::default()
-        };
-        let token = v1::JoinToken { id: "t1".into(), node: Some(scope), ..Default::default() };
-        assert_eq!(row(&token)[..4], ["t1", "nodes ci-*", "used 2/5", "node ci-2"]);
-    }
 }

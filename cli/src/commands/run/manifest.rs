@@ -2,6 +2,8 @@
 //! environment variables.
 
 use boss_client::sandbox::name_of;
+pub(in crate::commands) use boss_gateway::options::bytes;
+use boss_gateway::options::cores;
 use boss_proto::{
     annotations,
     intent::{ArtifactType, NetworkMode, RestartPolicy, SandboxClass},
@@ -168,30 +170,6 @@ fn resources(args: &args::Run) -> Option<Resources> {
     };
     let has_limits = args.cpus.is_some() || args.memory.is_some() || args.gpus.is_some();
     has_limits.then(|| Resources { limits: Some(limits), ..Resources::default() })
-}
-
-/// Adds a leading zero: Docker accepts `.5`, but a quantity must start with a digit.
-fn cores(text: &str) -> String {
-    if text.starts_with('.') { format!("0{text}") } else { text.to_owned() }
-}
-
-/// Converts a Docker size to a quantity. Docker's suffixes are powers of 1024 in either case; any
-/// other text is assumed to be a quantity already.
-pub(in crate::commands) fn bytes(text: &str) -> String {
-    let lowercase = text.to_ascii_lowercase();
-    let short = match lowercase.strip_suffix('b') {
-        Some(rest) if rest.ends_with(['k', 'm', 'g', 't']) => rest,
-        _ => &lowercase,
-    };
-    let unit = match short.as_bytes().last() {
-        Some(b'b') => "",
-        Some(b'k') => "Ki",
-        Some(b'm') => "Mi",
-        Some(b'g') => "Gi",
-        Some(b't') => "Ti",
-        _ => return text.to_owned(),
-    };
-    format!("{}{unit}", &short[..short.len() - 1])
 }
 
 /// Parses `--user`. User and group names are resolved later, from the image.

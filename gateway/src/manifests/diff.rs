@@ -1,4 +1,6 @@
-//! Formats the changes to an object as a unified diff of its YAML, with secret values masked. Pure.
+//! Formats the changes to an object as a unified diff of its YAML, with secret values masked.
+
+use std::time::Duration;
 
 use boss_proto::{kind::Kind, manifest, v1};
 use serde_json::{Map, Value};
@@ -6,6 +8,8 @@ use similar::TextDiff;
 
 /// The number of unchanged lines around each change.
 const CONTEXT_LINES: usize = 3;
+/// Finding the shortest diff can take quadratic time. After this long, a longer diff is returned.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One side of a diff.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +37,7 @@ pub fn diff(before: Side<'_>, after: Side<'_>) -> String {
         Some(_) => format!("{}/{} {}", key.kind.plural(), key.name, side.label),
         None => "/dev/null".to_owned(),
     };
-    let diff = TextDiff::from_lines(&old, &new);
+    let diff = TextDiff::configure().timeout(SEARCH_TIMEOUT).diff_lines(&old, &new);
     diff.unified_diff()
         .context_radius(CONTEXT_LINES)
         .header(&header(before), &header(after))

@@ -4,7 +4,7 @@ use boss_proto::v1::{self, DaemonSet, Deployment, StatefulSet, object::Body};
 
 /// The state of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Progress {
+pub enum Progress {
     /// In progress, with a description of what is missing.
     Waiting(String),
     /// Every pod has the current template and is available.
@@ -14,7 +14,8 @@ pub(super) enum Progress {
 }
 
 /// Returns the rollout's progress, or `None` for a kind without rollouts.
-pub(super) fn rollout_progress(object: &v1::Object) -> Option<Progress> {
+#[must_use]
+pub fn rollout_progress(object: &v1::Object) -> Option<Progress> {
     match object.body.as_ref()? {
         Body::Deployment(deployment) => Some(deployment_progress(deployment)),
         Body::DaemonSet(set) => Some(daemon_set_progress(set)),
