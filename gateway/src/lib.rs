@@ -2,6 +2,7 @@
 
 pub mod compat;
 pub mod console;
+pub mod health;
 pub mod kubernetes;
 pub mod local;
 pub mod login;

@@ -39,7 +39,7 @@ test(
     for (const [name, text] of Object.entries({ ...form, ...limits })) await field(page, name).fill(text);
     await page.getByRole("combobox", { name: "Egress" }).selectOption("Nowhere");
     await button(page, "Run").click();
-    await see(page.getByRole("alert"), "Lifetime: write a time");
+    await see(page.getByRole("alert"), "write a time such as");
     await field(page, "Lifetime").fill("1h 60min");
     await field(page, "Command").fill("echo one && echo two");
     await button(page, "Run").click();

@@ -289,6 +289,8 @@ class Actions(unittest.TestCase):
             ("run", {"namespace": "default"}, "image"),
             ("run", {"namespace": "default", "image": "a", "memory": "lots"}, "memory"),
             ("run", {"namespace": "default", "image": "a", "cpus": "1"}, "cpus"),
+            ("run", {"namespace": "default", "image": "a", "env": "PATH"}, "NAME=VALUE"),
+            ("run", {"namespace": "default", "image": "a", "lifetime": "0s"}, "lifetime"),
             ("link", self.pod | {"port": 70000}, "port"),
             ("manifest", {"kind": "Pot"}, "kind"),
             ("drain", {"force": True}, "name"),
@@ -351,7 +353,7 @@ class Actions(unittest.TestCase):
         watch = self.admin.socket().open("watch", kind="Pod", namespace="default", name="box-huge")
         self.assertEqual(watch.listed(), [])
         pod = self.admin.call("run", namespace="default", name="box-huge", image="localhost/shell", cpu="900")
-        self.assertIn("cpu", watch.row(lambda row: "problem" in row)["problem"].lower())
+        self.assertIn("cpu", watch.row(lambda row: row["health"]["tone"] == "bad")["health"]["cause"].lower())
         self.assertEqual(self.admin.send("DELETE", f"{REST}/namespaces/default/pods/box-huge").status, 200)
         self.assertEqual(next(data["deleted"] for data in watch.data() if data["deleted"]), [pod["uid"]])
 

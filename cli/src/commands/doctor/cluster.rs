@@ -206,15 +206,12 @@ fn node_problems(node: &v1::Node) -> Vec<Finding> {
     let check = Check("nodes");
     let name = node.metadata.as_ref().map_or("", |metadata| metadata.name.as_str());
     let run_doctor = format!("run sudo bossctl doctor machine on {name}");
-    let conditions = node.status.iter().flat_map(|status| &status.conditions);
     let mut problems = Vec::new();
     if !output::node_is_ready(node) {
         let fix = format!("{run_doctor}; if it is permanently lost, bossctl delete node {name}");
         problems.push(check.error(format!("{name} is not Ready"), fix));
     }
-    for condition in
-        conditions.filter(|condition| condition.status == "True" && condition.r#type != "Ready")
-    {
+    for condition in boss_gateway::health::node_faults(node) {
         let message = format!("{name} has {}: {}", condition.r#type, condition.message);
         let fix = match (Pressure::told_by(condition), condition.reason.as_str()) {
             (Some(Pressure::Disk), _) => "bossctl image prune, or enlarge its disk",

@@ -1,6 +1,7 @@
 // Live collections of objects. Components that show the same objects share one watch.
 
 import { useLayoutEffect, useMemo } from "preact/hooks";
+import type { Health } from "../model/health.ts";
 import type { Kind } from "../model/kinds.ts";
 import { Signal, useRender } from "../signal.ts";
 import type { Problem } from "./http.ts";
@@ -23,10 +24,8 @@ export interface Item<T = unknown> {
   owner?: string;
   /** The columns of `bossctl get -o wide`. */
   cells: Record<string, string>;
-  /** Why a pod does not run. */
-  problem?: string;
-  /** From when a pod in transition counts as stuck, in Unix seconds, and why. */
-  stuck?: { at: number; cause: string };
+  /** Null for a kind without a state. `healthOf` also applies its deadline. */
+  health?: Health | null;
   /** Absent in lists of pods, which can be very long. */
   object?: T;
 }

@@ -7,7 +7,6 @@ import { useNamespace, useSession } from "../api/session.ts";
 import type { Node } from "../api/types.ts";
 import { Failure, Field, Title } from "../components/basics.tsx";
 import { fieldText } from "../components/overlays.tsx";
-import { cores, memory, seconds, variables } from "../model/options.ts";
 import { splitWords } from "../model/words.ts";
 import { link, navigate, useParam } from "../router.ts";
 import { useListed } from "./lists/useListed.ts";
@@ -36,11 +35,11 @@ function read(fields: FormData) {
     image: text("image"),
     class: text("class"),
     command: splitWords(text("command")),
-    env: variables(text("env")),
-    cpu: cores(text("cpu")),
-    memory: memory(text("memory")),
-    expiresSeconds: seconds("Lifetime", text("lifetime")),
-    idleSeconds: seconds("Suspend when idle", text("idle")),
+    env: text("env"),
+    cpu: text("cpu"),
+    memory: text("memory"),
+    lifetime: text("lifetime"),
+    idle: text("idle"),
     egress: text("egress") === "hosts" ? list("hosts") : list("egress"),
     ports: list("ports").map(port),
   };
