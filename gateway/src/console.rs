@@ -1,20 +1,25 @@
 //! The web console: its files, its login, and the HTTP API behind it. It has no identity and stores nothing.
 //!
-//! Below `/ui/api/` are `rest/` (the Kubernetes API), `socket` (all streams), `file` (download and upload), and one POST for
-//! each method in `console/calls.rs` and `console/login.rs`.
+//! Below `/ui/api/` are `rest/` (the Kubernetes API), `socket` (all streams), `file` (download and upload), `log` (download),
+//! and one POST for each method in `console/calls.rs` and `console/login.rs`.
 
 mod apply;
 mod assets;
 mod audit;
 mod calls;
 mod drain;
+mod edit;
 mod files;
+mod images;
 mod login;
 mod params;
 mod problem;
 mod run;
+mod secrets;
 mod session;
 mod socket;
+mod tokens;
+mod usage;
 mod watch;
 
 use std::sync::Arc;
@@ -111,7 +116,8 @@ impl Console {
             return Box::pin(login::serve(self, &name, parts, body)).await;
         }
         // A browser cannot add headers to WebSocket and download requests.
-        let is_link = parts.method == Method::GET && matches!(name.as_str(), "socket" | "file");
+        let is_link =
+            parts.method == Method::GET && matches!(name.as_str(), "socket" | "file" | "log");
         let caller = Box::pin(self.authenticate(&mut parts, is_link)).await;
         if name == "socket" {
             return socket::accept(self, &parts, caller.map(|(client, _)| client));
@@ -120,6 +126,7 @@ impl Console {
         match (name.as_str(), parts.method.clone()) {
             ("file", Method::GET) => Box::pin(files::download(&client, &parts)).await,
             ("file", Method::PUT) => Box::pin(files::upload(&client, &parts, body)).await,
+            ("log", Method::GET) => Box::pin(files::download_log(&client, &parts)).await,
             (rest, _) if rest.starts_with("rest/") => {
                 parts.uri = rest_uri(&parts.uri)?;
                 Ok(Box::pin(self.0.rest.clone().serve_as(client, uid, parts, body)).await?)

@@ -101,3 +101,22 @@ fn an_oidc_login_redirects_back_to_the_page() {
         run_test_file("provider.ts", &Box::pin(cluster.bring_up()).await).await;
     });
 }
+
+#[test]
+fn objects_are_edited_selected_and_restarted_and_their_logs_are_merged() {
+    in_network_namespace(async || run_test_file("editing.ts", &Box::pin(start(1)).await).await);
+}
+
+#[test]
+fn administrators_and_tenants_manage_configuration_images_and_tokens() {
+    in_network_namespace(async || run_test_file("resources.ts", &Box::pin(start(1)).await).await);
+}
+
+mod long {
+    use super::{in_network_namespace, run_test_file, start};
+
+    #[test]
+    fn every_page_is_accessible_to_administrators_and_tenants_and_shows_usage() {
+        in_network_namespace(async || run_test_file("tour.ts", &Box::pin(start(1)).await).await);
+    }
+}

@@ -14,7 +14,10 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Console, apply, audit, drain, params::Params, problem::Problem, run};
+use super::{
+    Console, apply, audit, drain, edit, images, params::Params, problem::Problem, run, secrets,
+    tokens, usage,
+};
 
 /// The same field manager as `bossctl`, so that a manifest can be applied with either.
 pub(super) const FIELD_MANAGER: &str = "bossctl";
@@ -50,6 +53,19 @@ pub(super) fn call<'a>(
         "apply" => Box::pin(apply::apply(client, params)),
         "history" => Box::pin(revisions(client, params)),
         "rollback" => Box::pin(roll_back(client, params)),
+        "restart" => Box::pin(restart(client, params, console.config().clock.unix_millis())),
+        "edit.open" => Box::pin(edit::open(client, params)),
+        "edit.save" => Box::pin(edit::save(client, params)),
+        "secret.reveal" => Box::pin(secrets::reveal(client, params)),
+        "images" => Box::pin(images::list(client, params)),
+        "image.pull" => Box::pin(images::pull(client, params)),
+        "image.remove" => Box::pin(images::remove(client, params)),
+        "image.prune" => Box::pin(images::prune(client, params)),
+        "tokens" => Box::pin(tokens::list_join_tokens(client)),
+        "token.create" => Box::pin(tokens::create(client, params)),
+        "token.revoke" => Box::pin(tokens::revoke(client, params)),
+        "usage.history" => Box::pin(usage::history(client, params)),
+        "usage.report" => Box::pin(usage::report(client, params)),
         "drain" => Box::pin(drain::drain(client, params)),
         "audit" => Box::pin(audit::records(client, params)),
         _ => Box::pin(call_pod_method(params.sandbox(client), method, params)),
@@ -152,7 +168,7 @@ async fn yaml(client: &Client, params: Params) -> MethodResult {
     let (key, _) = params.resolve(client).await?;
     let mut object = client.get(&key).await?;
     hide_managed_fields(&mut object);
-    Ok(json!({ "yaml": manifest::to_yaml(&object) }))
+    Ok(json!({ "yaml": manifest::value_to_yaml(&secrets::redacted(&object)) }))
 }
 
 pub(super) fn hide_managed_fields(object: &mut v1::Object) {
@@ -179,9 +195,17 @@ struct Rollback {
 
 async fn roll_back(client: &Client, mut params: Params) -> MethodResult {
     let Rollback { revision } = params.take_args()?;
-    let options = WriteOptions { dry_run: false, field_manager: "bossctl-rollout".to_owned() };
-    let revision = client.roll_back(&params.key()?, revision, &options).await?;
+    let revision = client.roll_back(&params.key()?, revision, &rollout_options()).await?;
     Ok(json!({ "revision": revision }))
+}
+
+async fn restart(client: &Client, params: Params, now_unix_millis: u64) -> MethodResult {
+    client.restart_rollout(&params.key()?, now_unix_millis, &rollout_options()).await?;
+    Ok(json!({}))
+}
+
+fn rollout_options() -> WriteOptions {
+    WriteOptions { dry_run: false, field_manager: "bossctl-rollout".to_owned() }
 }
 
 async fn link(sandbox: &Sandbox, Link { port }: Link) -> MethodResult {

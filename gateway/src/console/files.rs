@@ -1,13 +1,16 @@
-//! Download and upload of one file of a sandbox. Both are streamed.
+//! Downloads and uploads a file of a sandbox, and downloads its log. All are streamed.
 
 use std::time::Duration;
 
 use axum::body::Body;
-use boss_client::{Client, sandbox::Error};
+use boss_client::{
+    Client,
+    sandbox::{Error, LogOptions},
+};
 use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode, header, request::Parts};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use super::{params::Params, problem::Problem, reply};
@@ -21,16 +24,19 @@ struct File {
     limit: Option<String>,
 }
 
-fn params(request: &Parts) -> Result<(Params, File), Problem> {
+#[derive(Deserialize)]
+struct Log {
+    previous: Option<String>,
+}
+
+fn params<T: DeserializeOwned>(request: &Parts) -> Result<(Params, T), Problem> {
     let pairs = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
     let pairs = pairs.into_owned().map(|(name, value)| (name, Value::String(value)));
     let mut params = Params::from_map(pairs.collect())?;
-    let file = params.take_args()?;
-    Ok((params, file))
+    let args = params.take_args()?;
+    Ok((params, args))
 }
 
-/// Streams a file as an untyped attachment: a browser must not render sandbox content as a page of
-/// this origin.
 pub(super) async fn download(client: &Client, request: &Parts) -> Result<Response<Body>, Problem> {
     let (params, File { path, limit }) = params(request)?;
     let limit = limit.map(|text| text.parse::<u64>()).transpose();
@@ -41,11 +47,37 @@ pub(super) async fn download(client: &Client, request: &Parts) -> Result<Respons
         let bytes = reader.next().await?;
         Ok::<_, Error>(bytes.map(|bytes| (bytes, reader)))
     });
-    let name = utf8_percent_encode(path.rsplit('/').next().unwrap_or_default(), NON_ALPHANUMERIC);
+    attachment(path.rsplit('/').next().unwrap_or_default(), Body::from_stream(chunks))
+}
+
+/// Streams all of a container's log that its node has kept.
+pub(super) async fn download_log(
+    client: &Client,
+    request: &Parts,
+) -> Result<Response<Body>, Problem> {
+    let (params, Log { previous }) = params(request)?;
+    let sandbox = params.sandbox(client);
+    let options = LogOptions { previous: previous.is_some(), ..LogOptions::default() };
+    let logs = sandbox.logs(options).await?;
+    let lines = stream::try_unfold(logs, |mut logs| async move {
+        let line = logs.next().await?.map(|record| {
+            let mut line = record.content.to_vec();
+            line.extend((!record.partial).then_some(b'\n'));
+            line
+        });
+        Ok::<_, Error>(line.map(|line| (line, logs)))
+    });
+    attachment(&format!("{}.log", params.name), Body::from_stream(lines))
+}
+
+/// Returns an untyped attachment: a browser must not render sandbox content as a page of this
+/// origin.
+fn attachment(name: &str, body: Body) -> Result<Response<Body>, Problem> {
+    let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
     let response = Response::builder()
         .header(header::CONTENT_TYPE, "application/octet-stream")
         .header(header::CONTENT_DISPOSITION, format!("attachment; filename*=UTF-8''{name}"));
-    Ok(response.body(Body::from_stream(chunks))?)
+    Ok(response.body(body)?)
 }
 
 /// Streams an upload. The file is replaced only when all of it has arrived.

@@ -14,7 +14,7 @@ pub(super) struct Params {
     pub(super) namespace: String,
     pub(super) name: String,
     container: String,
-    uid: String,
+    pub(super) uid: String,
     rest: Map<String, Value>,
 }
 

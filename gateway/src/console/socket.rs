@@ -22,7 +22,7 @@ use http::{Response, StatusCode, request::Parts};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{Console, calls, params::Params, problem::Problem, watch};
+use super::{Console, calls, images, params::Params, problem::Problem, watch};
 use crate::kubernetes::streams::websocket::{Handshake, Outgoing, Socket};
 
 const PROTOCOL: &str = "boss.console.v1";
@@ -123,6 +123,7 @@ async fn run(
             "watch" => Box::pin(watch::watch(&client, params, &sink)).await,
             "logs" => Box::pin(logs(&client, params, &sink)).await,
             "command" => Box::pin(command(&client, params, &sink)).await,
+            "build" => Box::pin(images::follow_build(&client, params, &sink)).await,
             _ => Err(calls::unknown_method(&method)),
         },
     };

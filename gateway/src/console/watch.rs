@@ -8,12 +8,12 @@ use boss_client::{
     watch::{EventKind, Item},
 };
 use boss_kubernetes::{columns, custom::Table};
-use boss_proto::{manifest, v1};
+use boss_proto::v1;
 use futures_util::StreamExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{calls, params::Params, problem::Problem, socket::Sink};
+use super::{calls, params::Params, problem::Problem, secrets, socket::Sink};
 use crate::health::Health;
 
 /// The maximum number of rows in one message. They are encoded on a runtime thread, which also
@@ -134,7 +134,7 @@ fn row(mut object: v1::Object, layout: &Layout) -> Value {
     }
     row["health"] = json!(Health::of(&object));
     if layout.full {
-        row["object"] = manifest::to_value(&object);
+        row["object"] = secrets::redacted(&object);
     }
     row
 }

@@ -267,6 +267,12 @@ class Actions(unittest.TestCase):
                 ("files", {"path": "/"}),
                 ("link", {"port": 80}),
                 ("audit", {"kind": "Pod"}),
+                ("secret.reveal", {"key": "a"}),
+                ("edit.open", {"kind": "Secret"}),
+                ("image.prune", {"name": SETTINGS["node"]}),
+                ("tokens", {}),
+                ("token.create", {"holder": "user", "lifetime": "1h"}),
+                ("token.revoke", {"credential": {"user": "admin"}}),
                 ("run", {"name": "other", "image": "localhost/shell"}),
                 ("drain", {"name": SETTINGS["node"], "force": True}),
             ]:
@@ -278,7 +284,10 @@ class Actions(unittest.TestCase):
         self.assertEqual(streams.open("watch", kind="pods", namespace="team").listed(), [])
         for method, params in [("watch", {"kind": "pods"}), ("logs", self.pod), ("command", self.pod | {"id": "a"})]:
             self.assertEqual(streams.open(method, **params).error(), 403, method)
-        self.assertEqual(tenant.attempt("why", **self.pod)[0], 403)
+        for method, params in [("why", {}), ("usage.report", {}), ("usage.history", {"node": SETTINGS["node"]})]:
+            self.assertEqual(tenant.attempt(method, **self.pod | params)[0], 403, method)
+        log = "/ui/api/log?" + urlencode(self.pod)
+        self.assertEqual([user.send("GET", log).status for user in [viewer, tenant]], [200, 403])
 
     def test_bad_input_names_the_field_and_writes_nothing(self):
         good = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: good}\n"
