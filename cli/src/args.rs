@@ -26,6 +26,7 @@ mod node;
 mod pod_snapshot;
 mod policy;
 mod pool;
+pub(crate) mod profile;
 mod read;
 mod run;
 mod schema;
@@ -292,6 +293,8 @@ pub enum Command {
     /// Read and verify the audit log
     #[command(subcommand)]
     Audit(Audit),
+    /// Save a CPU or heap profile of a server or agent, in pprof format
+    Profile(profile::Profile),
     /// Test admission policies offline
     #[command(subcommand)]
     Policy(Policy),
@@ -371,6 +374,7 @@ impl Command {
                 | Self::Whoami(_)
                 | Self::Auth(Auth::CanI { .. } | Auth::Explain { .. } | Auth::FetchKeys(_))
                 | Self::Audit(_)
+                | Self::Profile(_)
                 | Self::Policy(_)
                 | Self::Context(
                     Context::List | Context::Current | Context::Export { .. } | Context::Use { .. }

@@ -59,6 +59,7 @@ mod pod_selector;
 mod pod_snapshot;
 mod policy;
 mod port_forward;
+mod profile;
 mod ps;
 mod reconnect;
 mod rollout;
@@ -247,6 +248,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Verify(args) => verify::run(&args, global).await,
         Command::Auth(args) => auth::run(args, global).await,
         Command::Audit(args) => audit::run(args, global).await,
+        Command::Profile(args) => profile::run(args, global).await,
         Command::Policy(args) => policy::run(args),
         Command::Context(args) => context::run(args, global),
         Command::Doctor(args) => Box::pin(doctor::run(&args, global)).await,

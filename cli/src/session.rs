@@ -227,7 +227,11 @@ fn context_failure(error: &boss_client::Error) -> Failure {
 
 pub(crate) fn connect(config: Config) -> Result<Client, Failure> {
     crate::discovery::use_cluster(&config);
-    Client::connect(config).map_err(|error| context_failure(&error))
+    let client = Client::connect(config).map_err(|error| context_failure(&error))?;
+    Ok(match std::env::var("TRACEPARENT") {
+        Ok(traceparent) => client.with_traceparent(&traceparent),
+        Err(_) => client,
+    })
 }
 
 fn config(

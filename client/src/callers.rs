@@ -123,6 +123,15 @@ impl Client {
         (Self::new(shared, self.deadlines()), warnings)
     }
 
+    /// Returns a client whose requests continue a trace, including those of its sandboxes.
+    /// `traceparent` is a W3C trace context; an invalid one is ignored.
+    #[must_use]
+    pub fn with_traceparent(&self, traceparent: &str) -> Self {
+        let mut shared = self.shared().clone();
+        shared.credential.trace = boss_trace::TraceContext::parse(traceparent);
+        Self::new(shared, self.deadlines())
+    }
+
     /// Returns a client whose pod requests apply only to the pod with this uid.
     pub(crate) fn with_pod_uid(&self, uid: &Uid) -> Self {
         let credential = self.shared().credential.with_pod_uid(uid);

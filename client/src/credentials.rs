@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use boss_base::tls::{Error as TlsError, Identity, PemSource, PemSources, Reloaded};
 use boss_proto::{POD_UID_HEADER, ids::Uid};
+use boss_trace::TraceContext;
 use http::{Extensions, HeaderMap, header::AUTHORIZATION};
 use tonic::{
     Request,
@@ -26,6 +27,8 @@ pub(crate) struct CallerCredential {
     extensions: Extensions,
     /// Restricts pod requests to the pod with this uid.
     pod_uid: Option<MetadataValue<Ascii>>,
+    /// The parent of requests from tasks that have no trace context of their own.
+    pub(crate) trace: Option<TraceContext>,
 }
 
 struct Token {
@@ -60,7 +63,7 @@ impl CallerCredential {
             Some(Arc::new(Token { source: None, header }))
         });
         let identity = self.identity.clone();
-        Self { identity, token, extensions: caller.extensions, pod_uid: None }
+        Self { identity, token, extensions: caller.extensions, pod_uid: None, trace: None }
     }
 
     /// Returns the same credential, restricted to one pod.
@@ -79,6 +82,11 @@ impl CallerCredential {
         request.extensions_mut().extend(self.extensions.clone());
         if let Some(uid) = &self.pod_uid {
             request.metadata_mut().insert(POD_UID_HEADER, uid.clone());
+        }
+        if let Some(context) = TraceContext::current().or(self.trace)
+            && let Ok(traceparent) = context.to_string().parse::<MetadataValue<Ascii>>()
+        {
+            request.metadata_mut().insert(boss_trace::HEADER, traceparent);
         }
         let header = self.token.as_ref()?.header.load_full()?;
         request.metadata_mut().insert("authorization", TokenHeader::clone(&header));

@@ -32,6 +32,7 @@ mod pages;
 mod placement;
 pub mod platform;
 mod port_forward;
+mod profiles;
 pub mod proxy;
 pub mod rollout;
 pub mod sandbox;

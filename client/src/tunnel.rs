@@ -13,6 +13,7 @@ use std::{
 };
 
 use boss_proto::limits::{POD_CONNECTION_WINDOW_BYTES, POD_CONNECTIONS_PER_NODE_MAX};
+use boss_trace::TraceContext;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -159,7 +160,11 @@ impl Dialer {
 
     /// Opens a stream for a path. `head` is the beginning of its data, sent without waiting for the agent.
     pub async fn open(self, path: &str, head: Bytes) -> Result<Result<Stream, Refusal>, Broken> {
-        let request = match Request::post(format!("http://node{path}")).body(()) {
+        let mut request = Request::post(format!("http://node{path}"));
+        if let Some(context) = TraceContext::current() {
+            request = request.header(boss_trace::HEADER, context.to_string());
+        }
+        let request = match request.body(()) {
             Ok(request) => request,
             Err(error) => return Ok(Err(Refusal::Failed(error.to_string()))),
         };
@@ -212,6 +217,12 @@ impl Incoming {
     #[must_use]
     pub fn path(&self) -> &str {
         self.request.uri().path()
+    }
+
+    /// Returns the trace context of the server's request.
+    #[must_use]
+    pub fn trace_context(&self) -> Option<TraceContext> {
+        TraceContext::from_headers(self.request.headers())
     }
 
     /// Returns the target port, or `None` if the stream is not a connection to a pod.

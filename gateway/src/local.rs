@@ -126,7 +126,9 @@ fn accept(api: Apis, tasks: &Tasks, next: impl Fn() -> Accepted + Send + 'static
 
 fn serve(socket: Box<dyn Socket>, peer: Peer, api: Apis, tasks: &Tasks) -> BoxFuture<'static, ()> {
     let service = service_fn(move |request: Request<Incoming>| {
-        respond(api.clone(), peer, request.map(Body::new)).map(Ok::<_, Infallible>)
+        let context = boss_trace::TraceContext::from_headers(request.headers());
+        let response = respond(api.clone(), peer, request.map(Body::new));
+        boss_trace::scope(context, response).map(Ok::<_, Infallible>)
     });
     let mut http = auto::Builder::new(Executor(tasks.clone()));
     // The connection has room for all streams, so that a stalled upload blocks no other request.

@@ -97,6 +97,8 @@ pub struct Config {
     pub stop_sandboxes_on_exit: bool,
     /// The format of log lines.
     pub log_format: boss_base::telemetry::Format,
+    /// The export of traces, if it is enabled.
+    pub tracing: Option<boss_trace::Config>,
 }
 
 /// The settings of the process provider.
@@ -161,6 +163,7 @@ fn read(
     let network = network::read(&mut root, problems);
     let trash_retention = volumes::read(&mut root, problems);
     let log_format = read_log_format(&mut root, args.log_format.as_deref(), problems);
+    let tracing = boss_trace::Config::for_agent(&mut root, base_dir, problems);
     root.finish(problems);
     Some(Config {
         name: name?,
@@ -177,6 +180,7 @@ fn read(
         reserved_memory,
         stop_sandboxes_on_exit,
         log_format: log_format?,
+        tracing,
     })
 }
 

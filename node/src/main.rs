@@ -1,6 +1,7 @@
 //! The boss-node binary: the agent and its helper processes.
 
 use std::{
+    alloc::System,
     env, iter,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -24,8 +25,12 @@ use boss_node::{
     simulate,
     state_dir::StateDir,
 };
+use boss_profiler::Allocator;
 use boss_sandbox::{copy, launcher, user};
 use clap::Parser;
+
+#[global_allocator]
+static ALLOCATOR: Allocator<System> = Allocator(System);
 
 /// Bad configuration or arguments.
 const EXIT_BAD_CONFIG: u8 = 2;
@@ -135,6 +140,10 @@ fn protect_from_oom_killer() {
 }
 
 fn run(startup: Startup) -> Result<(), Box<dyn std::error::Error>> {
+    let config = &startup.config;
+    let _exporter =
+        boss_trace::Exporter::start(config.tracing.as_ref(), "boss-node", config.name.as_str());
+    boss_profiler::sample_heap_if_configured();
     // Two workers: one may block in a file system call while the other continues.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

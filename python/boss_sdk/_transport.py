@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import grpc
 
-from . import _schema
+from . import _schema, _tracing
 from ._config import Config
 from ._errors import ApiError, BossError, ConfigError, FileError, NoSuchFile, NotFound, PermissionDenied, Unavailable
 
@@ -92,6 +92,8 @@ class Transport:
         metadata = [("authorization", f"Bearer {token}")] if token else []
         if uid:
             metadata.append(("boss-pod-uid", uid))
+        if traceparent := _tracing.traceparent():
+            metadata.append(("traceparent", traceparent))
         return call(*request, metadata=metadata, timeout=timeout)
 
     async def retry(

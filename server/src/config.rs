@@ -138,6 +138,8 @@ pub struct Config {
     pub initialize: bool,
     /// The format of log lines.
     pub log_format: Format,
+    /// The export of traces, if it is enabled.
+    pub tracing: Option<boss_trace::Config>,
 }
 
 /// The addresses of the three listeners.
@@ -205,6 +207,7 @@ struct PartialConfig {
     members: Vec<Member>,
     initialize: bool,
     log_format: Option<Format>,
+    tracing: Option<boss_trace::Config>,
 }
 
 impl PartialConfig {
@@ -256,6 +259,7 @@ impl PartialConfig {
         let terminated_pods_max = read_terminated_pods_max(&mut root, problems);
         let audit = audit::read(&mut root, config_dir, data_dir.as_ref(), problems);
         let log_format = read_log_format(&mut root, args.log_format.as_deref(), problems);
+        let tracing = boss_trace::Config::for_server(&mut root, config_dir, problems);
         let mut members = read_members(&mut root, problems);
         root.finish(problems);
         override_advertised(&mut members, id, advertised_api, advertised_peer);
@@ -289,6 +293,7 @@ impl PartialConfig {
             members,
             initialize,
             log_format,
+            tracing,
         }
     }
 
@@ -320,6 +325,7 @@ impl PartialConfig {
             members: self.members,
             initialize: self.initialize,
             log_format: self.log_format?,
+            tracing: self.tracing,
         })
     }
 }

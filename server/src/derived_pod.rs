@@ -68,6 +68,7 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     for key in annotations::SYSTEM.into_iter().chain([
         annotations::AWAITS_ATTACH,
         annotations::STOP_SIGNAL,
+        boss_trace::ANNOTATION,
         RESTORING,
         PREVIOUS_NODE,
     ]) {

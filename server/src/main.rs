@@ -7,6 +7,7 @@
 use std::{error::Error, process::ExitCode, sync::Arc};
 
 use boss_base::{bugs, clock::SystemClock, open_files, signals, tasks::Tasks, telemetry};
+use boss_profiler::Allocator;
 use boss_proto::limits::CONNECTIONS_MAX;
 use boss_server::{
     app::{App, Environment, RunError},
@@ -22,7 +23,7 @@ const LOG_FILTER: &str = "info,h2=warn,openraft=warn,openraft::replication=error
 /// A write allocates and frees hundreds of small objects, often on different threads, which
 /// jemalloc handles well.
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: Allocator<tikv_jemallocator::Jemalloc> = Allocator(tikv_jemallocator::Jemalloc);
 
 const FAILED: u8 = 1;
 const MISCONFIGURED: u8 = 2;
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         }
     };
     protect_from_oom_killer();
+    boss_profiler::sample_heap_if_configured();
     let runtime = |name| Builder::new_multi_thread().thread_name(name).enable_all().build();
     let runtimes = runtime("worker").and_then(|main| Ok((main, runtime("agents")?)));
     match (telemetry::init(config.log_format, LOG_FILTER), runtimes) {
@@ -73,6 +75,8 @@ async fn run(config: Config, agents_runtime: Handle) -> ExitCode {
     if let Err(error) = signals::shutdown(&signals_tasks) {
         return exit_with([format!("boss-server: {}", error_chain(&error))], FAILED);
     }
+    let _exporter =
+        boss_trace::Exporter::start(config.tracing.as_ref(), "boss-server", &config.name);
     let environment = Environment {
         agents_runtime: Some(agents_runtime),
         ..Environment::new(Arc::new(SystemClock), telemetry::init_metrics().ok())

@@ -38,6 +38,7 @@ use self::{
     audit::AccessAudit,
 };
 use crate::{
+    api::middleware::trace_http,
     audit::Audit,
     auth::Authenticator,
     ingress::{self, certificates::Certificates},
@@ -233,7 +234,8 @@ impl Cluster for SandboxRouter {
         // Rate limits and the audit log use the source address.
         head.extensions.insert(PeerInfo::new((client, 0).into(), None));
         let request = http::Request::from_parts(head, Body::new(body));
-        ControlFlow::Break(self.deps.compat.clone().serve_sandbox(request))
+        let compat = self.deps.compat.clone();
+        ControlFlow::Break(trace_http(request, |request| compat.serve_sandbox(request)))
     }
 
     fn route<'a>(

@@ -13,6 +13,7 @@ mod peers;
 mod pools;
 mod stream;
 mod streaming;
+mod traces;
 mod wire;
 
 use std::{sync::Arc, time::Duration};
@@ -30,6 +31,7 @@ use boss_raft::{
     Handle, Leadership, ProposeError,
     state::{Digest, Outcome, Rejection, View, preview, rbac::Attributes},
 };
+use boss_trace::{Span, TraceContext};
 
 use self::{batching::Batcher, forward_stream::ForwardStreams};
 pub(crate) use self::{forwarding::is_connect_error, large::weight, wire::key_of};
@@ -323,9 +325,14 @@ impl Writes {
         attempt: usize,
         admit: impl Fn(&View, LeaderInputs<'_>) -> Result<T, Refusal>,
     ) -> Result<Option<(View, T)>, Refusal> {
+        let mut span = Span::start("admission");
         match admit(&view, self.leader_inputs(attempt)) {
             Err(refusal) if refusal.depends_on_state() => {}
-            admitted => return admitted.map(|admitted| Some((view, admitted))),
+            Err(refusal) => {
+                span.fail("Refused");
+                return Err(refusal);
+            }
+            Ok(admitted) => return Ok(Some((view, admitted))),
         }
         let Ok(view) = self.0.raft.linearizable_read().await else { return Ok(None) };
         let id = request.filter(|(_, write)| write.is_repeatable()).map(|(identity, write)| {
@@ -335,7 +342,8 @@ impl Writes {
         let replay = move |view: &View, calls: &Calls| {
             calls.replay(self.leader_inputs(attempt), |inputs| admit(view, inputs))
         };
-        Box::pin(self.0.webhooks.admit(view, id, replay)).await.map(Some)
+        let admitted = Box::pin(self.0.webhooks.admit(view, id, replay)).await;
+        admitted.inspect_err(|_| span.fail("Refused")).map(Some)
     }
 
     /// Returns the view for admission. A dry run is not checked again by apply, so it waits for a
@@ -387,13 +395,18 @@ impl Writes {
         &self,
         view: &View,
         write: &IncomingWrite,
-        operations: Vec<Operation>,
+        mut operations: Vec<Operation>,
     ) -> Result<Vec<Outcome>, ProposeError> {
         if !write.is_dry_run() {
+            if boss_trace::is_enabled() {
+                traces::annotate_pods(&mut operations, TraceContext::current());
+            }
+            let mut span = Span::start("raft.commit");
+            span.set_number("boss.raft.operations", operations.len());
             failpoints::reach("write.proposing");
             let outcomes = self.0.batcher.propose(operations).await;
             failpoints::reach("write.proposed");
-            return outcomes;
+            return outcomes.inspect_err(|_| span.fail("ProposalFailed"));
         }
         let term = self.0.raft.leadership().borrow().term;
         let format = view.apply_version().number();

@@ -129,6 +129,7 @@ impl ClusterCredentials {
                 .collect(),
             initialize: member.id == ServerId(1),
             log_format: Format::Text,
+            tracing: None,
         })
     }
 

@@ -28,7 +28,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     ("Workloads", "rollout scale autoscale expose set"),
     ("Debugging", "logs exec ssh command attach file cp port-forward url events top why"),
-    ("Nodes and control plane", "node cordon uncordon drain taint bench verify"),
+    ("Nodes and control plane", "node cordon uncordon drain taint profile bench verify"),
     ("Security", "auth token secret certs policy audit"),
 ];
 

@@ -130,6 +130,12 @@ pub const KEYS: &[(&str, &str)] = &[
         "how long the files of deleted claims stay in the trash, and those of pods that a restored cluster does not know on the node, like `12h` or `7d`; default `24h`",
     ),
     ("log.format", "`text` (default) or `json`"),
+    (
+        "tracing.endpoint",
+        "the OTLP/HTTP URL of an OpenTelemetry collector, like `http://collector:4318`; without it, tracing is off",
+    ),
+    ("tracing.ca", "the CA file for an `https` endpoint; default: the system's CA bundle"),
+    ("tracing.headers_file", "a file with headers for the collector, one `Name: value` per line"),
 ];
 
 #[cfg(test)]
@@ -156,6 +162,8 @@ mod tests {
             |word: &str| KEYS.iter().any(|(key, _)| key.split('.').any(|part| part == word));
         let read = |word: &str| {
             READERS.iter().any(|reader| reader.contains(&format!("\"{word}\"")))
+                || include_str!("../../../base/trace/src/config.rs")
+                    .contains(&format!("\"{word}\""))
                 || ["NAME", "certificate", "key", "ca", "log", "format", "tls"].contains(&word)
         };
         for (key, _) in KEYS {

@@ -11,6 +11,7 @@ mod message_size;
 mod request_body;
 mod stale_state;
 mod stream_limits;
+mod traces;
 mod unauthenticated;
 mod unread_responses;
 
@@ -27,6 +28,7 @@ use boss_proto::{
 use http::{Extensions, HeaderMap, Request};
 
 pub(super) use self::audit_calls::code_name;
+pub(crate) use self::traces::trace_http;
 pub use self::{authorize::Authorized, incarnation::CurrentIncarnation, stale_state::CatchUp};
 use self::{
     call_metrics::CallMetrics,

@@ -49,6 +49,8 @@ pub const CLUSTER_SNAPSHOT_PATH: &str = "/cluster/snapshot";
 
 /// The path on which `get` is required to read the audit log of any server.
 pub const AUDIT_PATH: &str = "/audit";
+/// The path on which `get` is required to profile any server or agent.
+pub const PROFILES_PATH: &str = "/debug/pprof";
 
 const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Registry/Create", permission("create")),
@@ -109,6 +111,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Tokens/Review", Access::Authenticated),
     ("/boss.v1.Login/Exchange", Access::Secret),
     ("/boss.v1.Audit/Read", Access::Path(AUDIT_PATH)),
+    ("/boss.v1.Profiles/Collect", Access::Path(PROFILES_PATH)),
     ("/boss.v1.NodeSessions/Session", Access::Agent),
     // The agent must also prove that the stream was requested through its session.
     ("/boss.v1.NodeSessions/Answer", Access::Agent),
@@ -259,6 +262,7 @@ const ALWAYS_AUDITED: [&str; 24] = [
     "/boss.v1.Images/Prune",
     "/boss.v1.Volumes/Restore",
     "/boss.v1.Volumes/Purge",
+    "/boss.v1.Profiles/Collect",
     "/boss.v1.PodSnapshots/Push",
     "/boss.v1.PodSnapshots/ReadLayer",
 ];
@@ -292,6 +296,7 @@ const STREAMS: &[&str] = &[
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
     "/boss.v1.Audit/Read",
+    "/boss.v1.Profiles/Collect",
     "/boss.v1.Blobs/Read",
     "/boss.v1.PodSnapshots/ReadLayer",
     "/boss.v1.Cluster/SaveSnapshot",

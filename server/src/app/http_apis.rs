@@ -26,6 +26,7 @@ use tower::{Service, util::BoxCloneSyncService};
 
 use super::services::Services;
 use crate::{
+    api::middleware::trace_http,
     api_proxy::ApiProxy,
     auth::{Authenticator, oidc::Settings},
 };
@@ -43,6 +44,13 @@ pub(super) struct Apis {
 
 impl Apis {
     pub(super) fn serve(
+        &self,
+        request: Request<axum::body::Body>,
+    ) -> BoxFuture<'static, Response<axum::body::Body>> {
+        trace_http(request, |request| self.route(request))
+    }
+
+    fn route(
         &self,
         request: Request<axum::body::Body>,
     ) -> BoxFuture<'static, Response<axum::body::Body>> {

@@ -20,7 +20,7 @@ use boss_proto::{
         files_server::FilesServer, images_server::ImagesServer, login_server::LoginServer,
         node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
         placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
-        pods_server::PodsServer, pools_server::PoolsServer,
+        pods_server::PodsServer, pools_server::PoolsServer, profiles_server::ProfilesServer,
         sandbox_classes_server::SandboxClassesServer, sandboxes_server::SandboxesServer,
         server_join_server::ServerJoinServer, tokens_server::TokensServer,
         volumes_server::VolumesServer,
@@ -56,6 +56,7 @@ use crate::{
     sessions::{
         Sessions,
         builds::BuildContextsService,
+        profiles::ProfilesService,
         snapshots::{BlobsService, PodSnapshotsService},
     },
     webhooks::Webhooks,
@@ -117,6 +118,11 @@ impl Services {
     pub(super) fn for_clients(&self, stopping: CancellationToken) -> RegistryFirst {
         let audit =
             AuditService::new(self.id, self.reads.clone(), self.audit.clone(), stopping.clone());
+        let profiles = ProfilesService {
+            sessions: self.sessions.clone(),
+            reads: self.reads.clone(),
+            stopping: stopping.clone(),
+        };
         let registry = RegistryServer::new(RegistryService::new(
             self.writes.clone(),
             self.reads.clone(),
@@ -177,6 +183,7 @@ impl Services {
             )
             .add_service(TokensServer::new(tokens).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(AuditServer::new(audit).max_decoding_message_size(REQUEST_BYTES_MAX))
+            .add_service(ProfilesServer::new(profiles).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(NetworkRulesService::new(
                 self.raft.clone(),
                 self.reads.clone(),
@@ -291,6 +298,7 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Tokens",
         "boss.v1.Login",
         "boss.v1.Audit",
+        "boss.v1.Profiles",
         "boss.v1.NodeSessions",
         "boss.v1.Pods",
         "boss.v1.Commands",

@@ -126,6 +126,16 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     ("audit.redact", "kinds whose content is never recorded: `[\"ConfigMap\"]`"),
     ("log.format", "`text` (default) or `json`"),
+    (
+        "tracing.endpoint",
+        "the OTLP/HTTP URL of an OpenTelemetry collector, like `http://collector:4318`; without it, tracing is off",
+    ),
+    ("tracing.ca", "the CA file for an `https` endpoint; default: the system's CA bundle"),
+    ("tracing.headers_file", "a file with headers for the collector, one `Name: value` per line"),
+    (
+        "tracing.sampling_rate_per_million",
+        "how many of a million requests without a `traceparent` start a trace; default 0",
+    ),
     ("members", "all servers of the cluster, including this one, each as a table `[[members]]`"),
     ("members.id", "the member's id"),
     ("members.name", "the member's name"),
@@ -154,6 +164,8 @@ mod tests {
             |name: &str| KEYS.iter().any(|(key, _)| key.split('.').any(|part| part == name));
         let read = |name: &str| {
             READERS.iter().any(|reader| reader.contains(&format!("\"{name}\"")))
+                || include_str!("../../../base/trace/src/config.rs")
+                    .contains(&format!("\"{name}\""))
                 || ["certificate", "key", "ca", "log", "format", "tls"].contains(&name)
         };
         for (key, _) in KEYS {

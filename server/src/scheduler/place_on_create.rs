@@ -9,6 +9,7 @@ use boss_proto::{
     v1::object::Body,
 };
 use boss_raft::state::{Outcome, Record, View};
+use boss_trace::{Span, TraceContext};
 use tokio::sync::Notify;
 
 use super::{Placement, state::SchedulerState};
@@ -98,7 +99,9 @@ impl PlaceOnCreate {
         active: &mut ActiveScheduler,
         pod: &Arc<Record>,
     ) -> Option<AssumedPlacement> {
+        let mut span = schedule_span(TraceContext::current(), pod);
         let placement = active.state.place_new(pod)?;
+        span.set("k8s.node.name", &placement.node);
         let binding = Box::new((active.bind)(pod, &placement));
         Some(AssumedPlacement {
             place_on_create: self.clone(),
@@ -107,6 +110,14 @@ impl PlaceOnCreate {
             is_confirmed: false,
         })
     }
+}
+
+/// Starts the span of one attempt to schedule a pod.
+pub(crate) fn schedule_span(parent: Option<TraceContext>, pod: &Record) -> Span {
+    let mut span = Span::child_of(parent, "schedule");
+    span.set("k8s.namespace.name", &pod.key.namespace);
+    span.set("k8s.pod.name", &pod.key.name);
+    span
 }
 
 /// Returns the pod that an operation creates, if any.

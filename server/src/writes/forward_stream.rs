@@ -51,6 +51,7 @@ pub(super) struct Outgoing {
     pub(super) method: &'static str,
     pub(super) request: Bytes,
     pub(super) credential: Credential,
+    pub(super) trace: Option<boss_trace::TraceContext>,
 }
 
 struct QueuedWrite {
@@ -240,7 +241,7 @@ fn pack(
             waiting.push_front(job);
             break;
         }
-        let QueuedWrite { write: Outgoing { method, request, credential }, reply } = job;
+        let QueuedWrite { write: Outgoing { method, request, credential, trace }, reply } = job;
         // A message has few distinct credentials, and the last one usually matches, so search from
         // the end.
         let existing = message.credentials.iter().rposition(|other| *other == credential);
@@ -256,7 +257,7 @@ fn pack(
             credential,
             method: method.to_owned(),
             request,
-            traceparent: String::new(),
+            traceparent: trace.map(|context| context.to_string()).unwrap_or_default(),
         });
     }
     message
@@ -287,6 +288,7 @@ mod tests {
             method: "/boss.v1.Registry/Update",
             request: vec![0; bytes].into(),
             credential,
+            trace: None,
         };
         QueuedWrite { write, reply: oneshot::channel().0 }
     }

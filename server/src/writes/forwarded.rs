@@ -141,11 +141,12 @@ where
                     ))
                 });
             let writes = self.writes.clone();
-            self.running.push(Box::pin(async move {
+            let context = boss_trace::TraceContext::parse(&write.traceparent);
+            self.running.push(Box::pin(boss_trace::scope(context, async move {
                 let outcome =
                     writes.execute_forwarded(identity, &write.method, write.request).await;
                 NumberedOutcome { number: write.number, outcome: Some(outcome) }
-            }));
+            })));
         }
     }
 }

@@ -42,7 +42,10 @@ impl Writes {
             check_before_forwarding(version, identity, &write.to_write()?)?;
         }
         let (method, request) = write.encode();
-        let outgoing = Outgoing { method, request, credential: identity.credential.clone() };
+        let mut span = boss_trace::Span::start("forward");
+        span.set_number("boss.leader.id", leader.0);
+        let credential = identity.credential.clone();
+        let outgoing = Outgoing { method, request, credential, trace: span.context() };
         let timeout = self.response_timeout(write);
         cached!(counter metric::WRITES_FORWARDED).increment(1);
         failpoints::reach("forward.sending");

@@ -36,8 +36,12 @@ impl Writes {
         write: &IncomingWrite,
         request: &ClaimRequest,
     ) -> Result<Attempt, Error> {
+        let mut span = boss_trace::Span::start("pool.claim");
+        span.set("boss.pool.name", &request.pool);
         let mut progress = Progress::default();
-        let shortfall = match self.claim_all(identity, write, request, &mut progress).await {
+        let claiming = self.claim_all(identity, write, request, &mut progress);
+        let result = boss_trace::scope(span.context(), claiming).await;
+        let shortfall = match result {
             Ok(()) => String::new(),
             Err(error) => {
                 let is_transient = matches!(error, Error::NotLeader | Error::Unknown { .. });
@@ -54,6 +58,8 @@ impl Writes {
             }
         };
         let Progress { pods, revision, warnings } = progress;
+        span.set_number("boss.pool.claimed", pods.len());
+        span.set_number("boss.pool.warm", pods.values().filter(|pod| pod.warm).count());
         let response = ClaimResponse { pods: pods.into_values().collect(), revision, shortfall };
         Ok(Attempt::done(ReplyWithWarnings { reply: Reply::Claimed(response), warnings }))
     }

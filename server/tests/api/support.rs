@@ -389,6 +389,7 @@ fn config(
         members: members.to_vec(),
         initialize: server.id == ServerId(1),
         log_format: boss_base::telemetry::Format::Text,
+        tracing: None,
     }
 }
 

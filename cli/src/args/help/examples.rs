@@ -316,6 +316,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "profile",
+        &[
+            ("Sample the leader's CPU usage for 30 seconds", "cpu"),
+            ("Find what an agent allocates and keeps", "heap --node node-1 --seconds 600"),
+        ],
+    ),
+    (
         "audit",
         &[
             ("Follow the audit log", "tail --follow"),

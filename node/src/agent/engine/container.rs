@@ -1,5 +1,7 @@
 //! The engine's state for one container of a pod.
 
+mod traces;
+
 use std::{sync::Arc, time::Duration};
 
 use boss_proto::{intent::RestartPolicy, v1};
@@ -7,6 +9,7 @@ use boss_sandbox::{
     Spec, Values,
     files::{Exit, Running},
 };
+use boss_trace::Span;
 use tokio_util::sync::DropGuard;
 
 use crate::{
@@ -68,6 +71,10 @@ pub(crate) struct Container {
     pub(crate) is_unwatched: bool,
     /// Whether the container's spec has been read from the pod object.
     pub(crate) has_spec: bool,
+    /// The span of the start that is in progress.
+    pub(crate) start_span: Span,
+    /// The span of the current phase of that start.
+    pub(crate) phase_span: Span,
 }
 
 /// The reason why a container was asked to stop.
@@ -109,6 +116,8 @@ impl Container {
             has_lost_files: false,
             is_unwatched: false,
             has_spec: false,
+            start_span: Span::default(),
+            phase_span: Span::default(),
         }
     }
 

@@ -90,7 +90,10 @@ impl Engine {
         let (phase, effects) = step(container.phase, event);
         let attempt = container.attempt;
         tracing::debug!(pod = %uid, container = container.name, attempt, from = ?container.phase, ?event, to = ?phase, "step");
-        container.phase = phase;
+        if container.phase != phase {
+            container.phase = phase;
+            container.trace_phase();
+        }
         if phase != Phase::Preparing {
             container.preparation_guard = None;
         }
@@ -161,6 +164,7 @@ impl Engine {
             Progress::ProviderRetryDue if is_preparing => self.plan(uid, index),
             Progress::Started(running) => self.handle_start(uid, index, running),
             Progress::NotStarted(runtime::Error::Sandbox { reason, message }) => {
+                container.end_start_span(Some(reason.as_str()));
                 let kind = ExitKind::NotStarted { reason: reason.to_string(), message };
                 let finished_at_us = self.deps.clock.unix_millis() * 1_000;
                 self.handle_exit(uid, index, Exit::new(kind, 0, finished_at_us), String::new());
@@ -374,6 +378,7 @@ impl Engine {
             Ok((runtime, sandbox)) => {
                 self.deps.index.register(uid, sandbox.keeps_files);
                 container.spec = Some(sandbox);
+                container.begin_start_span(&desired, runtime.description().name());
                 container.wait_reason = None;
                 pod.runtime = Some(runtime);
                 if let Some(sandbox) = pod.sandbox(index) {
@@ -421,6 +426,7 @@ impl Engine {
         let Some(desired) = self.desired.get(uid).cloned() else { return };
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let container = &mut pod.containers[index];
+        container.trace_retry(wait_reason.waiting);
         container.retries = container.retries.saturating_add(1);
         container.pull_progress = None;
         if wait_reason.waiting == PULL_FAILED && container.retries > 1 {

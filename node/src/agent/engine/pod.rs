@@ -147,6 +147,7 @@ impl Pod {
         for container in &mut self.containers {
             container.preparation_guard = None;
             container.probe_guard = None;
+            container.end_start_span(Some("Cancelled"));
         }
     }
 

@@ -211,6 +211,7 @@ impl PodResources {
     /// Allocates the pod's network. A pod on the host network gets an allocation only if it uses
     /// the cluster DNS.
     async fn network(&self, spec: &Spec, container: &Container) -> Result<Option<Network>, Error> {
+        let _span = boss_trace::Span::start("sandbox.network");
         // A node without pod networks has no cluster DNS either.
         let has_dns = || {
             self.networks.as_ref().is_some_and(|networks| networks.unavailable_reason().is_none())

@@ -118,7 +118,8 @@ impl SandboxTasks {
             providers: self.settings.providers.clone(),
             reply: self.reply(pod, container.attempt),
         };
-        self.spawn("prepare", preparation.run(delay));
+        let context = container.phase_span.context();
+        self.spawn("prepare", boss_trace::scope(context, preparation.run(delay)));
     }
 
     /// Reports when it is time to check again whether a provider can run the container.

@@ -24,6 +24,7 @@ use tokio::{
 use super::{
     StreamContext,
     calls::{self, Call, Slots, failure, guest_failure},
+    guest::{record_outcome, trace_process},
 };
 use crate::{
     agent::sandbox::Sandbox,
@@ -210,7 +211,7 @@ impl CommandHandler<'_> {
     async fn open(
         &mut self,
         sandbox: &Sandbox,
-        request: Open,
+        mut request: Open,
         expected: Option<&Spec>,
         guard: impl Send,
     ) -> CommandResult {
@@ -219,7 +220,12 @@ impl CommandHandler<'_> {
         let guest = sandbox.guest();
         let (output, mut received) = mpsc::channel(4);
         let io = Io { input: stream::empty().boxed(), output };
-        let running = async { Ok(guest.open(request, io).await) };
+        let span = trace_process(sandbox, &mut request);
+        let running = async {
+            let outcome = guest.open(request, io).await;
+            record_outcome(span, &outcome);
+            Ok(outcome)
+        };
         let forwarding = async {
             let Some(Output::Record(record)) = received.recv().await else {
                 drop(received);

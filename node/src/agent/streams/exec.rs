@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    guest::{Error, forward, shorten, skipped_notice},
+    guest::{Error, forward, record_outcome, shorten, skipped_notice, trace_process},
     router::ContainerStream,
 };
 use crate::runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start};
@@ -70,10 +70,13 @@ impl ExecStream {
         });
         let input = input.chain(stream::iter((!has_id && !terminal).then_some(guest::Input::End)));
         let (output, received) = mpsc::channel(1);
-        let running = guest.open(request(&self.start), Io { input: input.boxed(), output });
+        let mut open = request(&self.start);
+        let span = trace_process(&self.sandbox, &mut open);
+        let running = guest.open(open, Io { input: input.boxed(), output });
         let forwarding = forward(received, &self.output, move |output| response(output, has_id));
         let process_io = async { tokio::join!(running, forwarding).0 };
         if let Some(outcome) = disconnected.run_until_cancelled(process_io).await {
+            record_outcome(span, &outcome);
             return outcome.map(Some);
         }
         // Keep reading after the disconnect: the server sends a hangup if the caller's permission

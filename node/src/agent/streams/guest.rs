@@ -2,14 +2,41 @@
 //! in size-limited messages.
 
 use boss_proto::{commands, limits::EXEC_MESSAGE_BYTES_MAX, streams::Purpose};
+use boss_trace::Span;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::channels::Output;
-use crate::runtime::guest;
+use crate::{agent::sandbox::Sandbox, runtime::guest};
 
 /// The maximum length of a guest's message that is shown to the caller.
 const TEXT_CHARS_MAX: usize = 4_096;
+
+/// Starts the span of the process that `request` starts, if any, and passes its context to it.
+pub(super) fn trace_process(sandbox: &Sandbox, request: &mut guest::Open) -> Span {
+    let Some(start) = request.start.as_mut().filter(|_| boss_trace::is_enabled()) else {
+        return Span::default();
+    };
+    let mut span = Span::start("process.exec");
+    span.set("k8s.pod.uid", &sandbox.id.uid);
+    span.set("k8s.container.name", &sandbox.container);
+    // The empty value hides the container's variable, which belongs to the request that created
+    // the pod, or to the source of a forked microVM.
+    let traceparent = span.context().map(|context| context.to_string()).unwrap_or_default();
+    start.base_env.insert(0, (boss_trace::VARIABLE.to_owned(), traceparent));
+    span
+}
+
+/// Ends the span of a process.
+pub(super) fn record_outcome(mut span: Span, outcome: &Result<guest::Outcome, guest::Error>) {
+    match outcome {
+        Ok(guest::Outcome::Exited(code)) => span.set_number("process.exit.code", *code),
+        Ok(guest::Outcome::Signaled(number)) => span.set_number("boss.process.signal", *number),
+        Ok(guest::Outcome::Detached) => {}
+        Ok(guest::Outcome::NotStarted(..)) => span.fail("NotStarted"),
+        Ok(guest::Outcome::Lost(_)) | Err(_) => span.fail("SandboxError"),
+    }
+}
 
 /// The errors that are sent to the caller. Released clients match on the wording of the first
 /// three, so it must not change.

@@ -5,11 +5,12 @@ use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     ids::Uid,
     streams::{
-        Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Logs, Purpose,
-        Usage, Volumes,
+        Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Logs, Profile,
+        Purpose, Usage, Volumes,
     },
     v1::LogsRequest,
 };
+use boss_trace::{Span, scope};
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use prost::Message;
@@ -24,7 +25,7 @@ use super::{
     images::ImageStream,
     latest,
     logs::LogStream,
-    network, ports, tunnel,
+    network, ports, profile, tunnel,
     usage::UsageStream,
 };
 use crate::agent::{builds::Builds, sandbox::Sandbox, snapshots};
@@ -61,6 +62,7 @@ pub(super) fn route(name: &str) -> Option<Route> {
         EnforceNetwork::NAME => Stream(network::enforce),
         Images::NAME => Stream(images),
         Logs::NAME => Stream(logs),
+        Profile::NAME => Stream(profile::start),
         Usage::NAME => Stream(usage),
         Volumes::NAME => Stream(volumes),
         "builds" => Connection(|call, context| {
@@ -86,15 +88,29 @@ pub(super) async fn serve(call: Incoming, context: &StreamContext) {
     };
     let holder = matches!(route, Route::Stream(_)).then(|| StreamHolder::from_path(call.path()));
     let pod_uid = holder.as_ref().map(|holder| holder.pod_uid.clone()).unwrap_or_default();
+    let mut span = call_span(&call);
     match (context.budget.admit(holder), route) {
-        (Err(refusal), _) => call.refuse(&refusal),
-        (Ok(_permit), Route::Connection(handler)) => handler(call, context).await,
+        (Err(refusal), _) => {
+            span.fail("Refused");
+            call.refuse(&refusal);
+        }
+        (Ok(_permit), Route::Connection(handler)) => {
+            scope(span.context(), handler(call, context)).await
+        }
         (Ok(permit), Route::Stream(handler)) => {
             let start =
                 |request, channels| handler(StreamCall { context, pod_uid, request, channels });
-            Box::pin(tunnel::serve_stream(call, &permit.evicted, start)).await;
+            let serving = Box::pin(tunnel::serve_stream(call, &permit.evicted, start));
+            scope(span.context(), serving).await;
         }
     }
+}
+
+/// Starts the span of a call that has a route.
+fn call_span(call: &Incoming) -> Span {
+    let Some(parent) = call.trace_context() else { return Span::default() };
+    let route = call.path().split('/').nth(1).unwrap_or_default();
+    Span::child_of(Some(parent), &format!("node/{route}")).into_server()
 }
 
 pub(super) fn unknown_path() -> Refusal {

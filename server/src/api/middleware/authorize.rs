@@ -18,7 +18,7 @@ use tower::{Layer, Service};
 
 use super::{
     Admitted, AuthorizeLayer, Error, ListenerKind, audit_calls::AuditedCall, credential_expiry,
-    incarnation, message_size, unauthenticated::UnauthenticatedCalls,
+    incarnation, message_size, traces, unauthenticated::UnauthenticatedCalls,
 };
 use crate::{
     api::status,
@@ -143,12 +143,14 @@ impl AuthorizeLayer {
         let method = admitted.method;
         let incarnation = self.incarnations.header();
         let end = admitted.stream_end.take().map(|stream_end| self.end_signal(stream_end));
+        let span = traces::start_rpc(&request, method);
         // Use a single async block: an async function would store its arguments twice, and the
         // larger future would be copied into the box.
         Box::pin(async move {
             let mut response = match acquire_permits(&mut request, &mut admitted).await {
                 Ok(_permits) => {
-                    let response = message_size::rewrite_size_error(inner.call(request).await?);
+                    let response = boss_trace::scope(span.context(), inner.call(request)).await?;
+                    let response = message_size::rewrite_size_error(response);
                     let response = match admitted.unread.take() {
                         Some(budget) => budget
                             .charge(response)
@@ -169,10 +171,11 @@ impl AuthorizeLayer {
                 audited.record_response(code, &response, &*clock);
             }
             call_metrics.count(method, code, clock.monotonic().saturating_sub(started));
-            Ok(match end {
+            let response = match end {
                 Some(end) => credential_expiry::end_on(end, response),
                 None => response,
-            })
+            };
+            Ok(traces::finish_rpc(span, response))
         })
     }
 }

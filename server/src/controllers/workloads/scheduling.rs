@@ -20,6 +20,7 @@ use boss_raft::{
     ApplyVersion, WatchError, Watcher,
     state::{Event, EventKind, Outcome, Record, Rejection, annotations},
 };
+use boss_trace::{Span, TraceContext};
 
 use super::disruption;
 use crate::{
@@ -36,7 +37,7 @@ use crate::{
     scheduler::{
         Placement,
         cluster::priority_of,
-        place_on_create::PlaceOnCreate,
+        place_on_create::{PlaceOnCreate, schedule_span},
         state::{Plan, SchedulerState, is_ready},
     },
 };
@@ -279,6 +280,7 @@ fn apply_outcomes(
 }
 
 async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<Outcome>, Error> {
+    let _spans = boss_trace::is_enabled().then(|| start_spans(plan));
     let bound = plan
         .bound
         .iter()
@@ -302,6 +304,25 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
     }
     outcomes.extend(disruption::delete(leader, &victims, "PreemptionByScheduler", now_ms).await?);
     Ok(outcomes)
+}
+
+/// Starts a span for each traced pod of the plan.
+fn start_spans(plan: &Plan) -> Vec<Span> {
+    let start = |pod: &Record| {
+        let traceparent = pod.metadata().annotations.get(boss_trace::ANNOTATION);
+        schedule_span(traceparent.and_then(|text| TraceContext::parse(text)), pod)
+    };
+    let bound = plan.bound.iter().map(|(pending, placement)| {
+        let mut span = start(&pending.record);
+        span.set("k8s.node.name", &placement.node);
+        span
+    });
+    let unschedulable = plan.unschedulable.iter().map(|(pending, _)| {
+        let mut span = start(&pending.record);
+        span.fail(Reason::Unschedulable.as_str());
+        span
+    });
+    bound.chain(unschedulable).collect()
 }
 
 fn binding(record: &Record, placement: &Placement) -> Bind {

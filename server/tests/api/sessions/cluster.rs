@@ -96,6 +96,7 @@ impl Cluster {
             members: all.iter().enumerate().map(member).collect(),
             initialize: id == 1,
             log_format: Format::Text,
+            tracing: None,
         };
         let environment = Environment::new(Arc::new(SystemClock), None);
         let app = App::build(config, environment).await.unwrap();

@@ -45,6 +45,7 @@ impl PodResources {
         spec: &Spec,
         container: &Container,
     ) -> Result<Image, Error> {
+        let _span = boss_trace::Span::start("sandbox.image");
         let pinned_digest = restart_digest(store, spec, &container.image);
         let guard = match pinned_digest.as_ref().and_then(|digest| self.images.hold(digest)) {
             Some(guard) => guard,
