@@ -1,5 +1,7 @@
 //! Tests the Python SDK from its built wheel, and `bossctl mcp` with the official MCP client.
 
+mod traces;
+
 use std::{fs, path::PathBuf};
 
 use boss_chaos_tests::{
