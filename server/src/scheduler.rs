@@ -18,6 +18,7 @@ mod score;
 pub mod state;
 
 use boss_proto::{
+    features::{self, Needed},
     ids::NodeName,
     intent::Pressure,
     prefix::Prefix,
@@ -270,7 +271,15 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Vec<&'a Provider>, Vec<Rejected>> {
         let node = candidate.node;
         let used = self.cluster.usage_for(self.pod, name, candidate.used);
-        let fits = providers_for(self.spec, node, &used);
+        let mut fits = providers_for(self.spec, node, &used);
+        if let Ok(providers) = &mut fits
+            && let Some(Needed { feature, field }) = features::localhost_seccomp_of(self.spec)
+        {
+            providers.retain(|provider| feature.is_offered_by(provider));
+            if providers.is_empty() {
+                fits = Err(vec![Rejected::Feature { feature, field }]);
+            }
+        }
         let files = files::check(&self.claims, self.spec, node, &used);
         let inter_pod = self.constraints.check(node);
         // Node pressure rejects new pods like any other reason, but it is transient: pods that are

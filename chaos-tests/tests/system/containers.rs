@@ -1,5 +1,7 @@
 //! Tests a container's lifecycle on a cluster, from manifest to deletion, including an agent kill.
 
+mod security;
+
 use std::{fs, io};
 
 use boss_chaos_tests::{

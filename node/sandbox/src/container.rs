@@ -48,6 +48,7 @@ pub(crate) use private_users::PrivateUsers;
 pub(crate) use privileges::Privileges;
 pub(crate) use root_dir::change_directory;
 pub(crate) use sealed::seal;
+pub use seccomp::compile::SeccompFilter;
 pub(crate) use sibling::Sibling;
 pub(crate) use user_namespace::gain_capabilities;
 pub use user_namespace::has_subordinate_ids;
@@ -291,6 +292,18 @@ pub struct Security {
     pub no_new_privileges: bool,
     /// The seccomp profile.
     pub seccomp: Seccomp,
+    /// A profile of the node that applies in addition to `seccomp`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub localhost_profile: Option<LocalhostProfile>,
+}
+
+/// A seccomp profile that is installed on the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalhostProfile {
+    /// The path in the node's directory of profiles.
+    pub name: String,
+    /// The filter. It is empty, which the kernel rejects, until the provider has compiled it.
+    pub filter: SeccompFilter,
 }
 
 /// The seccomp profile of a container.

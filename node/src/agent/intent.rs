@@ -8,6 +8,7 @@ mod tmpfs;
 use boss_proto::{
     annotations,
     disk_speed::DiskSpeed,
+    features,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, RestartPolicy, RunState, SandboxClass},
     limits::GRACE_PERIOD_SECONDS_DEFAULT,
     quantity::Amounts,
@@ -65,8 +66,8 @@ pub fn class(spec: &v1::PodSpec) -> Result<SandboxClass, Refusal> {
     })
 }
 
-/// Checks that `provider` is healthy and supports the pod's artifact, isolation level and network
-/// mode.
+/// Checks that `provider` is healthy and supports the pod's artifact, isolation level, seccomp
+/// profiles and network mode.
 pub fn check_provider(spec: &v1::PodSpec, provider: &v1::Provider) -> Result<(), Refusal> {
     let name = &provider.name;
     if !provider.healthy {
@@ -75,6 +76,14 @@ pub fn check_provider(spec: &v1::PodSpec, provider: &v1::Provider) -> Result<(),
     }
     check_artifact(spec, provider)?;
     check_isolation(spec, provider)?;
+    // A server of an earlier release schedules the pod without this check.
+    if let Some(needed) = features::localhost_seccomp_of(spec)
+        && !needed.feature.is_offered_by(provider)
+    {
+        let message =
+            format!("{} names a profile, which provider {name} cannot apply", needed.field);
+        return Err(Refusal::new(Reason::InvalidSpec, message));
+    }
     let mode = spec.network.as_ref().map(|network| network.mode.as_str()).unwrap_or_default();
     if !mode.is_empty() && !provider.network_modes.iter().any(|supported| supported == mode) {
         return Err(match mode.parse::<NetworkMode>() {

@@ -4,6 +4,7 @@
 mod gpus;
 mod host_devices;
 mod host_files;
+mod seccomp;
 mod trial;
 mod user_ranges;
 
@@ -68,6 +69,7 @@ const FEATURES: &[Feature] = &[
     Feature::ReadOnlyRoot,
     Feature::NoNewPrivileges,
     Feature::Seccomp,
+    Feature::LocalhostSeccomp,
     Feature::Sysctls,
     Feature::SharedProcesses,
     Feature::Hostname,
@@ -108,6 +110,7 @@ pub(super) struct ContainerProvider {
     /// The uid ranges of pods with `hostUsers: false`.
     users: UserRanges,
     devices: Arc<Devices>,
+    seccomp_dir: PathBuf,
 }
 
 impl ContainerProvider {
@@ -116,6 +119,7 @@ impl ContainerProvider {
             helper: options.program.clone(),
             users: UserRanges::default(),
             devices: Arc::clone(&options.devices),
+            seccomp_dir: options.state_dir.join(seccomp::DIR),
         }
     }
 
@@ -204,6 +208,7 @@ impl Provider for ContainerProvider {
         resources: &'a Resources,
     ) -> BoxFuture<'a, Result<Plan, Error>> {
         Box::pin(async move {
+            seccomp::load(&self.seccomp_dir, &mut plan.spec)?;
             let mut root = self.root(&plan.spec, dir, resources)?;
             gpus::add(&self.devices, dir, &mut plan.spec, &mut root)?;
             host_devices::add(&plan.spec, &mut root)?;

@@ -36,10 +36,11 @@ use crate::{
 };
 
 /// The container features that Wasm modules do not support.
-const UNSUPPORTED_FEATURES: [Feature; 9] = [
+const UNSUPPORTED_FEATURES: [Feature; 10] = [
     Feature::Credentials,
     Feature::EphemeralContainers,
     Feature::HostPid,
+    Feature::LocalhostSeccomp,
     Feature::MountPropagation,
     Feature::Privileged,
     Feature::SharedProcesses,

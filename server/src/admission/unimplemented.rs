@@ -1,28 +1,33 @@
-//! The fields of a pod that are valid, but that no provider implements. Such a pod is admitted
-//! with a warning, and does not run.
+//! The fields of a pod that are valid, but that no provider of its class implements. Such a pod is
+//! admitted with a warning, and does not run.
 
 use boss_proto::{
+    features,
     intent::{ArtifactType, Isolation, NetworkMode, SandboxClass},
     quantity::Amounts,
-    security::{Effective, Seccomp},
     v1::PodSpec,
 };
 
-/// The built-in container provider, the only one that supports host devices.
+/// The built-in container provider, the only one that supports host devices and named seccomp
+/// profiles.
 const NATIVE_PROVIDER: &str = "container";
 
 /// Returns the pod's unimplemented fields. The value is included if other values are supported.
 pub(super) fn fields(spec: &PodSpec) -> Vec<String> {
     let mut fields = Vec::new();
-    if let Some(Ok(kind @ (ArtifactType::KernelImage | ArtifactType::RemoteTemplate))) =
-        spec.artifact.as_ref().map(|artifact| artifact.r#type.parse())
-    {
-        fields.push(format!("spec.artifact.type {kind}"));
+    let artifact = spec.artifact.as_ref().and_then(|artifact| artifact.r#type.parse().ok());
+    for (kind, needed) in [
+        (ArtifactType::KernelImage, SandboxClass::Vm),
+        (ArtifactType::RemoteTemplate, SandboxClass::Remote),
+    ] {
+        if artifact == Some(kind) && class(spec) != Some(needed) {
+            fields.push(format!("spec.artifact.type {kind} outside of the class {needed}"));
+        }
     }
-    if let Some(Ok(mode @ (NetworkMode::Bridge | NetworkMode::Tap | NetworkMode::Overlay))) =
-        spec.network.as_ref().map(|network| network.mode.parse())
+    if spec.network.as_ref().is_some_and(|network| network.mode == NetworkMode::Tap.as_str())
+        && !matches!(class(spec), Some(SandboxClass::Microvm | SandboxClass::Vm))
     {
-        fields.push(format!("spec.network.mode {mode}"));
+        fields.push("spec.network.mode tap outside of the classes microvm and vm".to_owned());
     }
     let resources = spec.containers.iter().flat_map(|container| &container.resources);
     let lists =
@@ -35,14 +40,13 @@ pub(super) fn fields(spec: &PodSpec) -> Vec<String> {
     {
         fields.push("resources.networkBandwidth on the host network or remotely".to_owned());
     }
-    let mut containers = spec.containers.iter().chain(&spec.init_containers);
-    if !is_process(spec)
-        && containers.any(|container| Effective::of(spec, container).seccomp == Seccomp::Localhost)
+    if let Some(needed) = features::localhost_seccomp_of(spec)
+        && !is_native_container(spec)
     {
-        fields.push(
-            "a Localhost profile in securityContext.seccompProfile or spec.security.syscallPolicy"
-                .to_owned(),
-        );
+        fields.push(format!(
+            "a named profile in {} outside of the built-in container runtime",
+            needed.field
+        ));
     }
     if has_unsupported_host_devices(spec) {
         fields

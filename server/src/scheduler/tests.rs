@@ -252,6 +252,16 @@ fn nodes_that_cannot_take_the_pod_are_skipped() {
 }
 
 #[test]
+fn a_named_seccomp_profile_needs_a_provider_that_declares_the_feature() {
+    let mut spec = spec("class=wasm");
+    spec.containers.resize_with(1, Default::default);
+    spec.security.get_or_insert_default().syscall_policy = "strict".to_owned();
+    let placed = place(&mut cluster("n1 class=wasm"), &spec).map(|placement| placement.node);
+    let message = placed.expect_err("the profile must not be ignored").message();
+    assert!(message.contains("spec.security.syscallPolicy"), "{message}");
+}
+
+#[test]
 fn a_pod_whose_provider_has_no_host_devices_is_told_the_field() {
     let mut spec = spec("class=wasm");
     spec.security.get_or_insert_default().host_devices = vec!["/dev/fuse".to_owned()];

@@ -9,8 +9,8 @@ use rustix::{
     process::{Gid, Uid},
     thread::{
         CapabilitySet, CapabilitySets, capabilities, remove_capability_from_bounding_set,
-        set_capabilities, set_no_new_privs, set_thread_groups, set_thread_res_gid,
-        set_thread_res_uid,
+        set_capabilities, set_keep_capabilities, set_no_new_privs, set_thread_groups,
+        set_thread_res_gid, set_thread_res_uid,
     },
 };
 
@@ -46,6 +46,7 @@ pub(crate) struct Privileges {
     capabilities: CapabilitySet,
     no_new_privileges: bool,
     filter: Option<Vec<sock_filter>>,
+    localhost_filter: Option<Vec<sock_filter>>,
 }
 
 impl Privileges {
@@ -55,7 +56,35 @@ impl Privileges {
             Seccomp::Default if !security.privileged => Some(seccomp::filter(capabilities)),
             Seccomp::Default | Seccomp::Unconfined => None,
         };
-        Ok(Self { capabilities, no_new_privileges: security.no_new_privileges, filter })
+        Ok(Self {
+            capabilities,
+            no_new_privileges: security.no_new_privileges,
+            filter,
+            localhost_filter: None,
+        })
+    }
+
+    /// Also includes the container's named seccomp profile. The process must call
+    /// [`Self::install_localhost_profile`] between [`Self::apply`] and `exec`.
+    pub(crate) fn for_program(security: &Security) -> io::Result<Self> {
+        let localhost_filter =
+            security.localhost_profile.as_ref().map(|profile| profile.filter.instructions());
+        Ok(Self { localhost_filter, ..Self::new(security)? })
+    }
+
+    /// Installs the named profile. This is the last step before `exec`, so that a profile can
+    /// neither break nor disable the steps that drop privileges.
+    pub(crate) fn install_localhost_profile(&self) -> io::Result<()> {
+        let Some(filter) = &self.localhost_filter else { return Ok(()) };
+        let install = || seccomp::install(filter).context("install the seccomp profile");
+        if self.no_new_privileges {
+            return install();
+        }
+        let sets = capabilities(None)?;
+        set_capabilities(None, CapabilitySets { effective: sets.permitted, ..sets })?;
+        install()?;
+        set_capabilities(None, CapabilitySets { permitted: sets.effective, ..sets })
+            .context("call capset, which the seccomp profile must allow")
     }
 
     /// Permanently switches this process to `identity` with these privileges.
@@ -91,6 +120,12 @@ impl Privileges {
         set_thread_res_gid(gid, gid, gid)
             .map_err(explain_unmapped_id)
             .context(format_args!("become group {}", identity.gid))?;
+        // Installing the named profile needs this capability. Until then it is not effective.
+        let mut retained = CapabilitySet::empty();
+        if self.localhost_filter.is_some() && !self.no_new_privileges {
+            retained = CapabilitySet::SYS_ADMIN;
+            set_keep_capabilities(true)?;
+        }
         set_thread_res_uid(uid, uid, uid)
             .map_err(explain_unmapped_id)
             .context(format_args!("become user {}", identity.uid))?;
@@ -100,7 +135,7 @@ impl Privileges {
             None,
             CapabilitySets {
                 effective: effective_set,
-                permitted: effective_set,
+                permitted: effective_set | retained,
                 inheritable: none,
             },
         )?)

@@ -5,7 +5,9 @@
 mod bpf;
 #[cfg(target_arch = "x86_64")]
 mod compat;
+pub(super) mod compile;
 pub(super) mod oci;
+mod profile;
 
 use std::io;
 

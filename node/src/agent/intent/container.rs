@@ -9,7 +9,7 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::container::{
-    Artifact, BootDisk, Container, Network, Port, Seccomp, Security, Wasm,
+    Artifact, BootDisk, Container, LocalhostProfile, Network, Port, Seccomp, Security, Wasm,
 };
 
 use super::Refusal;
@@ -99,7 +99,7 @@ pub(super) fn container(
         pid_target: Some(container.target_container_name.clone())
             .filter(|name| !name.is_empty() && !spec.host_pid && !spec.share_process_namespace),
         sysctls: sysctls(spec),
-        security: security(spec, container)?,
+        security: security(spec, container),
         // Filled in when the volumes are created.
         mounts: Vec::new(),
         has_sibling_containers: super::containers(spec).count() > 1,
@@ -248,12 +248,12 @@ pub(super) fn network(spec: &v1::PodSpec) -> Network {
     }
 }
 
-fn security(spec: &v1::PodSpec, container: &v1::Container) -> Result<Security, Refusal> {
+fn security(spec: &v1::PodSpec, container: &v1::Container) -> Security {
     let container_level = container.security_context.clone().unwrap_or_default();
     let pod_level = spec.security_context.clone().unwrap_or_default();
     let capabilities = container_level.capabilities.unwrap_or_default();
     let effective = Effective::of(spec, container);
-    Ok(Security {
+    Security {
         user: container_level
             .run_as_user
             .or(pod_level.run_as_user.filter(|_| container_level.run_as_user_name.is_empty())),
@@ -270,14 +270,10 @@ fn security(spec: &v1::PodSpec, container: &v1::Container) -> Result<Security, R
         drop_capabilities: capabilities.drop,
         no_new_privileges: container_level.allow_privilege_escalation == Some(false),
         seccomp: match effective.seccomp {
-            security::Seccomp::Default => Seccomp::Default,
+            security::Seccomp::Default | security::Seccomp::Localhost => Seccomp::Default,
             security::Seccomp::Unconfined => Seccomp::Unconfined,
-            security::Seccomp::Localhost => {
-                let problem = "securityContext.seccompProfile or spec.security.syscallPolicy names a \
-                    profile, and this node has no seccomp profiles of its own: use RuntimeDefault \
-                    or Unconfined";
-                return Err(Refusal::new(Reason::InvalidSpec, problem));
-            }
         },
-    })
+        localhost_profile: security::localhost_profile(spec, container)
+            .map(|name| LocalhostProfile { name, ..LocalhostProfile::default() }),
+    }
 }

@@ -381,7 +381,7 @@ fn a_field_that_no_provider_implements_or_reads_is_admitted_with_a_warning_that_
     };
     let devices = "security: {hostDevices: [/dev/net/tun]}";
     for (fields, expected) in [
-        ("network: {mode: bridge}", "spec.network.mode bridge"),
+        ("network: {mode: tap}", "spec.network.mode tap"),
         (
             "artifact: {type: KernelImage, uri: https://example.com/k}",
             "spec.artifact.type KernelImage",
@@ -390,7 +390,7 @@ fn a_field_that_no_provider_implements_or_reads_is_admitted_with_a_warning_that_
             "sandboxClass: remote, resources: {limits: {networkBandwidth: 1M}}",
             "resources.networkBandwidth",
         ),
-        ("security: {syscallPolicy: strict}", "spec.security.syscallPolicy"),
+        ("sandboxClass: microvm, security: {syscallPolicy: strict}", "spec.security.syscallPolicy"),
         (format!("sandboxClass: microvm, {devices}").as_str(), "spec.security.hostDevices"),
         ("security: {allowHostAccess: true}", "spec.security.allowHostAccess has no effect"),
         ("artifact: {type: ContainerImage, image: b}", "spec.artifact has no effect"),

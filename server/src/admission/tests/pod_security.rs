@@ -57,6 +57,10 @@ fn node_access_needs_the_privileged_label_or_the_permission_to_set_it() {
         (with_context("capabilities: {add: [ALL]}"), "has ALL"),
         (with_context("seccompProfile: {type: Unconfined}"), "seccompProfile"),
         (
+            with_context("seccompProfile: {type: Localhost, localhostProfile: unconfined/a.json}"),
+            "localhostProfile: replaces the default profile",
+        ),
+        (
             format!(
                 "{PLAIN}, initContainers: [{{name: i, image: a, securityContext: {{privileged: true}}}}]"
             ),
@@ -92,6 +96,7 @@ fn ordinary_pods_need_no_label() {
         "containers: [{command: [sleep]}]",
         "containers: [{image: a, ports: [{containerPort: 80, hostPort: 8080}]}]",
         &with_context("runAsUser: 0, capabilities: {add: [NET_RAW, CHOWN]}"),
+        &with_context("seccompProfile: {type: Localhost, localhostProfile: a.json}"),
     ] {
         admit(
             &cluster(CURRENT_VERSION_LABEL),

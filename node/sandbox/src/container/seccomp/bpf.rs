@@ -9,7 +9,7 @@ use nix::libc::{
 
 /// The bit that marks x32 system calls. Few kernels support them, and the lists here do not cover
 /// them.
-const X32: u32 = 0x4000_0000;
+pub(super) const X32: u32 = 0x4000_0000;
 
 /// The flags of clone(2) that create namespaces.
 pub(super) const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
@@ -32,16 +32,16 @@ pub(super) const DENIED_FAMILIES: [u32; 2] =
 const GROUP_SIZE: usize = 8;
 
 // Offsets in `struct seccomp_data`.
-const NUMBER_OFFSET: u32 = 0;
-const ARCH_OFFSET: u32 = 4;
-const ARGUMENT_OFFSET: u32 = 16;
+pub(super) const NUMBER_OFFSET: u32 = 0;
+pub(super) const ARCH_OFFSET: u32 = 4;
+pub(super) const ARGUMENT_OFFSET: u32 = 16;
 
-const LOAD: u16 = 0x20;
-const JUMP: u16 = 0x05;
-const IF_EQUAL: u16 = 0x15;
-const IF_ABOVE: u16 = 0x25;
+pub(super) const LOAD: u16 = 0x20;
+pub(super) const JUMP: u16 = 0x05;
+pub(super) const IF_EQUAL: u16 = 0x15;
+pub(super) const IF_ABOVE: u16 = 0x25;
 const IF_ANY_BIT: u16 = 0x45;
-const RETURN: u16 = 0x06;
+pub(super) const RETURN: u16 = 0x06;
 
 /// The seccomp rules for one architecture, in its system call numbers.
 pub(super) struct ArchRules {
@@ -128,13 +128,13 @@ fn jump_offset(steps: usize) -> u8 {
     u8::try_from(steps).expect("no jump is longer than a group")
 }
 
-fn statement(code: u16, k: u32) -> sock_filter {
+pub(super) fn statement(code: u16, k: u32) -> sock_filter {
     sock_filter { code, jt: 0, jf: 0, k }
 }
 
 /// Builds a conditional jump that skips `jt` instructions if the condition holds, and `jf`
 /// otherwise.
-fn jump_if(code: u16, k: u32, jt: u8, jf: u8) -> sock_filter {
+pub(super) fn jump_if(code: u16, k: u32, jt: u8, jf: u8) -> sock_filter {
     sock_filter { code, jt, jf, k }
 }
 
@@ -142,7 +142,7 @@ fn allow() -> sock_filter {
     statement(RETURN, SECCOMP_RET_ALLOW)
 }
 
-fn fail(error: i32) -> sock_filter {
+pub(super) fn fail(error: i32) -> sock_filter {
     statement(RETURN, SECCOMP_RET_ERRNO | error.unsigned_abs())
 }
 

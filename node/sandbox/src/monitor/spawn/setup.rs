@@ -85,7 +85,7 @@ impl<'a> Setup<'a> {
         let privileges = match &plan.spec.workload {
             Workload::Process => None,
             Workload::Container(container) => {
-                Some(Privileges::new(&container.security).map_err(setup_failed)?)
+                Some(Privileges::for_program(&container.security).map_err(setup_failed)?)
             }
         };
         Ok(Self { plan, mark, path, groups, rlimits: rlimits::for_plan(plan)?, privileges })
@@ -116,10 +116,7 @@ impl<'a> Setup<'a> {
             let target = namespaces.map_or(Target::Host, Target::Existing);
             let prepared = self.prepare(&mut command, stdio, target);
             let failed = step(Step::Container, || status.wait()).and(prepared).err();
-            self.fail(
-                &status,
-                failed.unwrap_or_else(|| StepError { step: Step::Program, error: command.exec() }),
-            )
+            self.fail(&status, failed.unwrap_or_else(|| self.exec(&mut command, Step::Program)))
         };
         match namespaces.and_then(|namespaces| namespaces.init.as_ref()) {
             Some(init) => init.fork(child_main),
@@ -249,7 +246,7 @@ impl<'a> Setup<'a> {
         target: Target<'_>,
     ) -> StepError {
         match self.prepare(command, stdio, target) {
-            Ok(()) => StepError { step: Step::Program, error: command.exec() },
+            Ok(()) => self.exec(command, Step::Program),
             Err(failed) => failed,
         }
     }
@@ -264,12 +261,19 @@ impl<'a> Setup<'a> {
         };
         command.args(self.plan.spec.is_idle().then_some(init::IDLE_ARGUMENT));
         command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        match self.prepare(&mut command, stdio, target) {
-            Ok(()) => {
-                let error = init::block_signals().err().unwrap_or_else(|| command.exec());
-                StepError { step: Step::Init, error }
-            }
+        let prepared = self.prepare(&mut command, stdio, target);
+        match prepared.and_then(|()| step(Step::Init, init::block_signals)) {
+            Ok(()) => self.exec(&mut command, Step::Init),
             Err(failed) => failed,
+        }
+    }
+
+    /// Executes a prepared command, and returns only on failure. The named seccomp profile also
+    /// confines the init, because the program can write to the init's memory.
+    fn exec(&self, command: &mut Command, step: Step) -> StepError {
+        match self.privileges.iter().try_for_each(Privileges::install_localhost_profile) {
+            Ok(()) => StepError { step, error: command.exec() },
+            Err(error) => StepError { step: Step::Privileges, error },
         }
     }
 
