@@ -445,6 +445,46 @@ mod long {
     }
 
     #[test]
+    fn a_kernel_image_boots_with_its_arguments_and_a_panic_fails_the_pod() {
+        let configure = |_: &Path| format!("[providers.vm]\n{EMULATED}");
+        on_cluster(configure, async |cluster: Cluster| {
+            let bossctl = Bossctl::of(&cluster);
+            let build_script = "mkdir -p kernel/boot initramfs; cp /bin/busybox initramfs
+                cp $(find $0 -type f -name 'vmlinuz*' | head -1) kernel/boot/vmlinuz
+                (cd initramfs; echo busybox | busybox cpio -o -H newc) >kernel/boot/initrd
+                chmod 600 kernel/boot/*";
+            vms::run_script(cluster.dir(), build_script, &[Path::new(vms::KERNEL)]).await;
+            let image = import(&cluster, &cluster.dir().join("kernel"), "kernel").await;
+            wait_for_provider(&cluster, "vm", |provider| provider.healthy).await;
+            let manifest = |name: &str, script: &str| {
+                let args = format!("quiet rdinit=/busybox -- sh -c \"{script}\"");
+                let spec = serde_json::json!({
+                    "artifact": {"type": "KernelImage", "image": image},
+                    "virtualMachine": {"kernelArgs": args},
+                    "network": {"mode": "tap"},
+                    "containers": [{"name": "main"}],
+                });
+                format!(
+                    "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec: {spec}"
+                )
+            };
+            let script = "echo booted,$((6*7)); /busybox sleep 1000";
+            apply(&bossctl, &manifest("good", script)).await;
+            wait_for_text(&cluster, &["logs", "good"], "booted,42").await;
+            bossctl.succeed(&["suspend", "good"]).await;
+            bossctl.succeed(&["resume", "good"]).await;
+            cluster.wait_for_phase("good", "Running").await;
+
+            apply(&bossctl, &manifest("done", "/busybox poweroff -f")).await;
+            cluster.wait_for_phase("done", "Succeeded").await;
+
+            apply(&bossctl, &manifest("bad", "exit 1")).await;
+            let status = format!("{:?}", cluster.wait_for_phase("bad", "Failed").await.status);
+            assert!(status.contains("the kernel panicked"), "{status}");
+        });
+    }
+
+    #[test]
     fn kernels_and_disks_come_from_images_and_kvm_is_offered_only_if_it_works() {
         on_cluster(
             |_| "[providers.vm]".to_owned(),

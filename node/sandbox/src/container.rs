@@ -136,7 +136,7 @@ pub struct Container {
     pub has_sibling_containers: bool,
     /// The path of the termination message file, or empty for none.
     pub termination_message: PathBuf,
-    /// Set for a virtual machine that boots a disk image and therefore has no command.
+    /// Set for a virtual machine that boots a disk image or its own kernel, and therefore has no command.
     pub boot_disk: Option<BootDisk>,
     /// Whether to add the user `user` and `/home/user` if the image lacks them.
     pub has_default_user: bool,
@@ -187,6 +187,9 @@ pub struct BootDisk {
     pub format: String,
     /// The user data for cloud-init.
     pub user_data: String,
+    /// The kernel's arguments, if the artifact is a kernel. The disk is then optional.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kernel_args: Option<String>,
 }
 
 /// The invocation settings of a WebAssembly module.

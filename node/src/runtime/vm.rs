@@ -5,6 +5,7 @@ mod disk_image;
 mod download;
 mod features;
 pub mod helper;
+mod kernel_image;
 mod size;
 mod snapshot;
 
@@ -285,7 +286,16 @@ impl VmProvider {
                 }),
             )
         } else {
-            let image = disk_image::resolve(spec, container, node_path, resources, disk_bytes)?;
+            let resolve = |path| disk_image::resolve(spec, container, path, resources, disk_bytes);
+            let image = match container.boot_disk.as_ref().and_then(|disk| disk.kernel_args.clone())
+            {
+                Some(args) => {
+                    let (kernel, disk) =
+                        kernel_image::prepare(node_path, resources, dir, args).await?;
+                    shim::DiskImage { kernel: Some(kernel), ..resolve(Some(disk))? }
+                }
+                None => resolve(node_path)?,
+            };
             let host = job.run(&self.program).await.map_err(create_failed)?.host;
             (host, shim::Guest::DiskImage(image))
         };
@@ -334,7 +344,12 @@ impl Provider for VmProvider {
             // Snapshots are not supported: without the guest agent, a restored VM would keep the
             // address and random number generator state of the original.
             MachineType::Q35 => (
-                &[ArtifactType::ContainerImage, ArtifactType::RootFsImage, ArtifactType::DiskImage],
+                &[
+                    ArtifactType::ContainerImage,
+                    ArtifactType::RootFsImage,
+                    ArtifactType::DiskImage,
+                    ArtifactType::KernelImage,
+                ],
                 &[],
             ),
         };

@@ -75,6 +75,17 @@ pub struct Host {
     pub warm_start_us: u32,
 }
 
+/// A tenant's kernel, which QEMU loads in place of a boot loader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KernelBoot {
+    /// The kernel. Every user can read the file.
+    pub kernel: PathBuf,
+    /// The initramfs. Every user can read the file.
+    pub initramfs: Option<PathBuf>,
+    /// Additions to the kernel's command line.
+    pub args: String,
+}
+
 /// A saved guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedGuest {

@@ -100,7 +100,8 @@ impl Machine {
     pub(crate) async fn save(&mut self, saved: &SavedGuest) -> io::Result<()> {
         self.call("stop").await?;
         let (tail, output) = Tail::new()?;
-        let (devices, _ports) = Devices::unconnected(&output, self.devices.has_agent)?;
+        let (mut devices, _ports) = Devices::unconnected(&output, self.devices.has_agent)?;
+        devices.kernel.clone_from(&self.devices.kernel);
         let (sending, receiving) = UnixStream::pair()?;
         let start = Start::ReceiveInto(saved, &receiving);
         let mut receiver = Qemu::spawn(&self.host, self.shape, &devices, start)?;

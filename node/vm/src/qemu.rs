@@ -1,5 +1,6 @@
-//! One QEMU process: its command line, and restoring and saving its guest. No pod-supplied text
-//! appears on the command line. Files have fixed names in the jail or are passed as descriptors.
+//! One QEMU process: its command line, and restoring and saving its guest. The only pod-supplied
+//! text on the command line is the value of `-append`, in which QEMU parses no options. Files have
+//! fixed names in the jail or are passed as descriptors.
 
 use std::{
     fs::{self, File, Permissions},
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use crate::{
     Context,
     disk::{self, Format},
-    hardware::{Accelerator, Host, MachineType, SavedGuest, Shape},
+    hardware::{Accelerator, Host, KernelBoot, MachineType, SavedGuest, Shape},
     jail::{self, Jail, Jailed},
     kernel::{INITRAMFS, KERNEL},
     network,
@@ -60,8 +61,10 @@ pub(crate) enum Disk {
 /// QEMU's ends of all devices. They outlive the process, so the next QEMU continues with the same
 /// ones.
 pub(crate) struct Devices {
-    /// Whether the guest runs the Boss kernel and agent. Otherwise it boots from the writable disk.
+    /// Whether the guest runs the Boss kernel and agent.
     pub(crate) has_agent: bool,
+    /// The kernel of a guest without the agent. If `None`, it boots from the writable disk.
+    pub(crate) kernel: Option<KernelBoot>,
     pub(crate) errors: OwnedFd,
     pub(crate) console: OwnedFd,
     pub(crate) agent: OwnedFd,
@@ -94,6 +97,7 @@ impl Devices {
         let (volumes, qemu_volumes) = UnixStream::pair()?;
         let devices = Self {
             has_agent,
+            kernel: None,
             errors: output.try_clone()?,
             console: output.try_clone()?,
             agent: qemu_agent.into(),
@@ -150,6 +154,8 @@ impl Qemu {
         line.devices(shape.board, devices);
         if devices.has_agent {
             line.kernel(host, shape.board);
+        } else if let Some(boot) = &devices.kernel {
+            line.tenant_kernel(host, boot);
         }
         // Add the firmware and libraries of a QEMU that is installed outside /usr.
         if let Some(prefix) =
@@ -302,6 +308,19 @@ impl<'a> CommandLine<'a> {
         self.command.arg("-no-reboot");
     }
 
+    fn tenant_kernel(&mut self, host: &Host, boot: &KernelBoot) {
+        let initramfs = boot.initramfs.iter().map(|path| ("-initrd", INITRAMFS, path));
+        for (option, name, path) in initramfs.chain([("-kernel", KERNEL, &boot.kernel)]) {
+            self.jail.files.push((Path::new("/").join(name), path.clone(), false));
+            self.add(option, format!("/{name}"));
+        }
+        let timers = match host.accelerator {
+            Accelerator::Emulation => format!(" no_timer_check tsc_early_khz={}", host.tsc_khz),
+            Accelerator::Kvm => String::new(),
+        };
+        self.add("-append", format!("console=ttyS0{timers} {}", boot.args));
+    }
+
     fn devices(&mut self, machine_type: MachineType, devices: &'a Devices) {
         let (bus, no_rom) = match machine_type {
             MachineType::Microvm => ("device", ""),
@@ -315,7 +334,8 @@ impl<'a> CommandLine<'a> {
             let mut node = self.disk(disk, is_read_only);
             node["node-name"] = serial.into();
             self.add("-blockdev", node);
-            let boot_index = if is_read_only || devices.has_agent { "" } else { ",bootindex=0" };
+            let has_kernel = devices.has_agent || devices.kernel.is_some();
+            let boot_index = if is_read_only || has_kernel { "" } else { ",bootindex=0" };
             self.add(
                 "-device",
                 format!("virtio-blk-{bus},drive={serial},serial={serial}{boot_index}"),

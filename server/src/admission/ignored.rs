@@ -82,7 +82,9 @@ fn ignored_by_process_class(spec: &PodSpec) -> Vec<String> {
 
 /// Validation rejects the other fields that need a guest agent.
 fn ignored_by_disk_image(spec: &PodSpec) -> Vec<String> {
-    let is_disk = |artifact: &Artifact| artifact.r#type == ArtifactType::DiskImage.as_str();
+    let is_disk = |artifact: &Artifact| {
+        matches!(artifact.r#type.parse(), Ok(ArtifactType::DiskImage | ArtifactType::KernelImage))
+    };
     let mut fields = Vec::new();
     if !spec.artifact.as_ref().is_some_and(is_disk) {
         return fields;

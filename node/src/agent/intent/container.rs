@@ -158,11 +158,14 @@ fn artifact(source: &v1::Artifact) -> Option<Artifact> {
 }
 
 fn boot_disk(spec: &v1::PodSpec) -> Option<BootDisk> {
-    spec.artifact
-        .as_ref()
-        .filter(|artifact| artifact.r#type == ArtifactType::DiskImage.as_str())?;
+    let kind: ArtifactType = spec.artifact.as_ref()?.r#type.parse().ok()?;
     let machine = spec.virtual_machine.clone().unwrap_or_default();
-    Some(BootDisk { format: machine.disk_format, user_data: machine.user_data })
+    let kernel_args = match kind {
+        ArtifactType::DiskImage => None,
+        ArtifactType::KernelImage => Some(machine.kernel_args),
+        _ => return None,
+    };
+    Some(BootDisk { format: machine.disk_format, user_data: machine.user_data, kernel_args })
 }
 
 fn sysctls(spec: &v1::PodSpec) -> Vec<(String, String)> {

@@ -47,12 +47,13 @@ pub(super) fn resolve(
         hostname: container.hostname.clone(),
         resolv_conf: resolv_conf.map(|file| file.content.clone()).unwrap_or_default(),
         user_data: boot_disk.user_data,
+        kernel: None,
     })
 }
 
 /// Returns the only file in the layer's `/disk`. Does not follow symlinks, which could point to a
 /// file on the node.
-fn find_in_layer(layer: &Path) -> Option<PathBuf> {
+pub(super) fn find_in_layer(layer: &Path) -> Option<PathBuf> {
     let dir = Some(layer.join("disk")).filter(|dir| !dir.is_symlink())?;
     let entries = fs::read_dir(dir).ok()?.flatten();
     let mut files =

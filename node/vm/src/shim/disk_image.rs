@@ -1,5 +1,5 @@
-//! Runs a VM that boots a tenant's disk image, which has no Boss agent. Its serial console is the
-//! sandbox's input and output.
+//! Runs a VM that boots a tenant's disk image or kernel, which has no Boss agent. Its serial
+//! console is the sandbox's input and output.
 
 use std::{
     future::pending,
@@ -28,6 +28,7 @@ use super::{Sandbox, open_writable, supervisor::Supervisor};
 use crate::{
     dhcp::Lease,
     disk::{self, Format},
+    hardware::KernelBoot,
     machine::Machine,
     network,
     qemu::{self, Devices, Disk, Start},
@@ -38,6 +39,10 @@ use crate::{
 const FIRMWARE_BOOT_FAILURE: &str = "No bootable device";
 const FIRMWARE_BYTES_MAX: usize = 1024;
 const UNBOOTABLE: &str = "the firmware found no bootable device: check spec.virtualMachine.diskFormat, and that the image boots by BIOS";
+/// The start of the last line that Linux prints before it halts in a panic.
+const KERNEL_PANIC: &str = "---[ end Kernel panic";
+const PANICKED: &str =
+    "the kernel panicked: read the pod's log, and check spec.virtualMachine.kernelArgs";
 
 /// A disk image and its cloud-init settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +61,8 @@ pub struct DiskImage {
     pub resolv_conf: String,
     /// The user data, with unexpanded references to variables, whose values may be secrets.
     pub user_data: String,
+    /// The kernel to boot, instead of the disk's boot loader.
+    pub kernel: Option<KernelBoot>,
 }
 
 pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Result<Exit> {
@@ -83,6 +90,7 @@ pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Resul
     let (tail, output) = Tail::new()?;
     let (mut devices, _) = Devices::new(&output, false, tap)?;
     let (console, guest_console) = UnixStream::pair()?;
+    devices.kernel.clone_from(&image.kernel);
     devices.console = guest_console.into();
     devices.mac = plan.link.as_ref().map_or(devices.mac, |link| link.mac);
     devices.writable =
@@ -101,10 +109,12 @@ pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Resul
     status.started();
     let ports = Arc::new(PortBackend(plan.link.as_ref().map(|link| link.v4.0)));
     let unbootable = Notify::new();
+    let has_kernel = image.kernel.is_some();
+    let problem = if has_kernel { PANICKED } else { UNBOOTABLE };
     let serving = async {
         tokio::select! {
             never = server::serve(listener, ports) => match never {},
-            () = unbootable.notified() => Exit::Failed(Failure::new(FailureKind::Other, UNBOOTABLE)),
+            () = unbootable.notified() => Exit::Failed(Failure::new(FailureKind::Other, problem)),
         }
     };
     let run = async {
@@ -113,7 +123,7 @@ pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Resul
         supervisor.finish(&exit).await;
         exit
     };
-    let copying = copy_console(console, io, main.terminal.is_some(), &unbootable);
+    let copying = copy_console(console, io, main.terminal.is_some(), has_kernel, &unbootable);
     Ok(tokio::join!(run, copying, stdio).0)
 }
 
@@ -121,6 +131,7 @@ async fn copy_console(
     mut console: tokio::net::UnixStream,
     io: Io,
     is_terminal: bool,
+    has_kernel: bool,
     unbootable: &Notify,
 ) {
     // Drop the control channel, because a full queue of signals would block the output.
@@ -136,10 +147,17 @@ async fn copy_console(
     let forward_output = async {
         let mut buffer = vec![0; 16 * 1024];
         let mut early_output = Vec::new();
+        let mut recent_output = Vec::new();
         let mut escape = Escape::Outside;
         while let Ok(length @ 1..) = reader.read(&mut buffer).await {
             let mut bytes = buffer[..length].to_vec();
-            if early_output.len() < FIRMWARE_BYTES_MAX {
+            if has_kernel {
+                recent_output.extend_from_slice(&bytes);
+                if String::from_utf8_lossy(&recent_output).contains(KERNEL_PANIC) {
+                    unbootable.notify_one();
+                }
+                recent_output.drain(..recent_output.len().saturating_sub(KERNEL_PANIC.len()));
+            } else if early_output.len() < FIRMWARE_BYTES_MAX {
                 early_output.extend(&bytes);
                 if String::from_utf8_lossy(&early_output).contains(FIRMWARE_BOOT_FAILURE) {
                     unbootable.notify_one();

@@ -288,3 +288,19 @@ fn a_disk_image_pod_cannot_use_fields_that_need_a_guest_agent() {
     );
     check_invalid(&pod("containers: [{image: x}], virtualMachine: {}"), "spec.virtualMachine");
 }
+
+#[test]
+fn a_kernel_image_takes_one_bounded_line_of_arguments_and_no_container_image() {
+    let manifest = |kind: &str, args: &str, container: &str| {
+        pod(&format!(
+            "sandboxClass: vm, artifact: {{type: {kind}, image: os}}, \
+             virtualMachine: {{kernelArgs: \"{args}\"}}, containers: [{{{container}}}]"
+        ))
+    };
+    let field = "spec.virtualMachine.kernelArgs";
+    try_create(&admin(), &manifest("KernelImage", &"a".repeat(1_024), "")).unwrap();
+    check_invalid(&manifest("KernelImage", &"a".repeat(1_025), ""), field);
+    check_invalid(&manifest("KernelImage", "a\\nb", ""), field);
+    check_invalid(&manifest("DiskImage", "quiet", ""), field);
+    check_invalid(&manifest("KernelImage", "", "image: a"), "spec.containers");
+}

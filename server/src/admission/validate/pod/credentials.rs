@@ -33,8 +33,14 @@ pub(super) fn check(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Repor
         check_proxy(proxy, report);
     }
     let artifact = spec.artifact.as_ref().and_then(|artifact| artifact.r#type.parse().ok());
-    if artifact == Some(ArtifactType::DiskImage) && !network.credentials.is_empty() {
-        report.add(FIELD, "cannot be used with a disk image", "use a container image");
+    if matches!(artifact, Some(ArtifactType::DiskImage | ArtifactType::KernelImage))
+        && !network.credentials.is_empty()
+    {
+        report.add(
+            FIELD,
+            "cannot be used with a disk image or kernel image",
+            "use a container image",
+        );
     }
     let bound = stored.filter(|stored| !stored.node_name.is_empty());
     for (field, credential) in entries(FIELD, &network.credentials, report) {

@@ -8,21 +8,33 @@ use boss_proto::{
 use super::{Report, check_text};
 
 const DISK_FORMATS: [&str; 2] = ["raw", "qcow2"];
+/// Half of Linux's limit on x86-64, which leaves room for the node's own arguments.
+const KERNEL_ARGS_BYTES_MAX: usize = 1_024;
 
 pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Report) {
     let artifact = spec.artifact.clone().unwrap_or_default();
     let is_vm = class == Some(SandboxClass::Vm);
-    let boots_disk = is_vm && artifact.r#type == ArtifactType::DiskImage.as_str();
+    let is_kernel = artifact.r#type == ArtifactType::KernelImage.as_str();
+    let boots_disk = is_vm && (is_kernel || artifact.r#type == ArtifactType::DiskImage.as_str());
     if is_vm && !artifact.uri.is_empty() && !artifact.uri.starts_with("file://") {
         check_download(spec, &artifact.uri, boots_disk, report);
     }
     if boots_disk {
         check_needs_no_agent(spec, report);
     }
+    if is_vm && is_kernel && spec.containers.iter().any(|container| !container.image.is_empty()) {
+        let hint = "remove it, and put the root file system in the initramfs or in /disk";
+        report.add("spec.containers", "has an image, but the pod boots a KernelImage", hint);
+    }
     let Some(machine) = &spec.virtual_machine else { return };
     if !boots_disk {
-        let hint = "set sandboxClass: vm and artifact.type: DiskImage, or remove the field";
-        report.add("spec.virtualMachine", "is for disk images of the class vm only", hint);
+        let hint =
+            "set sandboxClass: vm and artifact.type: DiskImage or KernelImage, or remove the field";
+        report.add(
+            "spec.virtualMachine",
+            "is for disk and kernel images of the class vm only",
+            hint,
+        );
     }
     let format = machine.disk_format.as_str();
     if !format.is_empty() && !DISK_FORMATS.contains(&format) {
@@ -30,13 +42,26 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
         report.add("spec.virtualMachine.diskFormat", format!("is {format:?}"), hint);
     }
     check_text("spec.virtualMachine.userData", &machine.user_data, report);
+    let field = "spec.virtualMachine.kernelArgs";
+    let args = &machine.kernel_args;
+    if !args.is_empty() && !is_kernel {
+        report.add(field, "is for the artifact type KernelImage only", "remove the field");
+    }
+    if args.len() > KERNEL_ARGS_BYTES_MAX || !args.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        let hint = format!("use one line of at most {KERNEL_ARGS_BYTES_MAX} ASCII characters");
+        report.add(field, "is not a valid command line", hint);
+    }
 }
 
 fn check_download(spec: &PodSpec, uri: &str, boots_disk: bool, report: &mut Report) {
     const FIELD: &str = "spec.artifact.uri";
     if !boots_disk {
         let hint = "put the files into an image, or on the node and set spec.artifact.path";
-        return report.add(FIELD, "is downloaded for the type DiskImage only", hint);
+        return report.add(
+            FIELD,
+            "is downloaded for the types DiskImage and KernelImage only",
+            hint,
+        );
     }
     let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_hexdigit());
     if !uri.starts_with("https://") && !uri.starts_with("http://") {
@@ -57,7 +82,11 @@ fn check_needs_no_agent(spec: &PodSpec, report: &mut Report) {
     let mut reject_if_set = |is_set: bool, field: String| {
         if is_set {
             let hint = "remove the field, and use spec.virtualMachine.userData";
-            report.add(field, "is not supported in a disk image, which has no guest agent", hint);
+            report.add(
+                field,
+                "is not supported in a disk image or kernel image, which has no guest agent",
+                hint,
+            );
         }
     };
     reject_if_set(!spec.init_containers.is_empty(), "spec.initContainers".to_owned());
