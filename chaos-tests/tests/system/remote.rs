@@ -25,6 +25,7 @@ rules:
 - {verbs: [get, list, watch, create, patch, delete], resources: [pods]}
 - {verbs: [get, create], resources: [pods/log, pods/exec, pods/attach]}
 - {verbs: [get, create, delete], resources: [secrets]}
+- {verbs: [get], resources: [sandboxpools]}
 ---
 apiVersion: boss.dev/v1
 kind: RoleBinding
@@ -45,6 +46,28 @@ spec:
   restartPolicy: Never
   containers:
   - {image: localhost/shell, imagePullPolicy: Never, command: [sh, -c, 'echo $KEY; exit 3'], envFrom: [{secretRef: {name: app}}]}
+";
+const POOL: &str = "apiVersion: boss.dev/v1
+kind: SandboxPool
+metadata: {name: greeter}
+spec:
+  buffer: 0
+  template:
+    spec:
+      hostNetwork: true
+      containers:
+      - image: localhost/shell
+        imagePullPolicy: Never
+        command: [sh, -c, 'echo $GREETING $KEY']
+        env: [{name: GREETING, value: hello}, {name: KEY, value: unset}]
+        securityContext: {privileged: true}
+";
+const FROM_TEMPLATE: &str = "apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: greeter}
+spec:
+  artifact: {type: RemoteTemplate, uri: 'pool:greeter'}
+  containers: [{envFrom: [{secretRef: {name: app}}]}]
 ";
 const BEHIND_SERVICE: &str = "apiVersion: v1
 kind: Service
@@ -112,6 +135,7 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     assert_eq!(once.wait_exit().await.expect("the command exits"), 3);
     wait_for_log(&local, "once", "hush\n").await;
     assert!(!format!("{:?}", list_all(&remote, Kind::Pod).await).contains("hush"));
+    Box::pin(a_template_supplies_defaults_but_no_privileges(&local, &remote)).await;
 
     let run = ["run", "--rm", "-i", "--class", "remote", "--pull", "never", "localhost/shell"];
     let echoed = bossctl.run_with_input(&[&run[..], &["cat"]].concat(), "there and back").await;
@@ -155,6 +179,20 @@ fn a_service_routes_to_a_remote_pod() {
         bossctl.succeed(&["rm", "-f", "web"]).await;
     };
     net::in_new_namespaces(run).expect("root can create a network namespace");
+}
+
+async fn a_template_supplies_defaults_but_no_privileges(local: &Cluster, remote: &Cluster) {
+    apply(remote, POOL).await;
+    apply(local, FROM_TEMPLATE).await;
+    apply(local, &FROM_TEMPLATE.replace("greeter", "missing")).await;
+    local.wait_for_phase("greeter", "Succeeded").await;
+    wait_for_log(local, "greeter", "hello hush\n").await;
+    let pods = format!("{:?}", list_all(remote, Kind::Pod).await);
+    assert!(pods.contains("GREETING"), "{pods}");
+    assert!(!pods.contains("privileged: true") && !pods.contains("host_network: true"), "{pods}");
+    let status = local.wait_for_phase("missing", "Failed").await.status.unwrap_or_default();
+    assert!(status.message.contains("missing"), "{}", status.message);
+    Bossctl::of(local).succeed(&["rm", "-f", "greeter", "missing"]).await;
 }
 
 async fn commands_files_and_ports_work(local: &Cluster, sandbox: &Sandbox) {

@@ -7,6 +7,7 @@ mod manifest;
 mod ports;
 pub mod shim;
 mod state;
+mod template;
 
 use std::{
     path::{Path, PathBuf},
@@ -126,7 +127,10 @@ impl Provider for RemoteProvider {
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
         Box::pin(async {
             v1::Provider {
-                artifact_types: vec![ArtifactType::ContainerImage.to_string()],
+                artifact_types: vec![
+                    ArtifactType::ContainerImage.to_string(),
+                    ArtifactType::RemoteTemplate.to_string(),
+                ],
                 network_modes: vec![NetworkMode::None.to_string(), NetworkMode::Nat.to_string()],
                 isolation_levels: vec![Isolation::Namespaced.to_string()],
                 features: FEATURES.iter().map(ToString::to_string).collect(),

@@ -9,6 +9,7 @@ use boss_proto::{intent::RunState, key::Key, kind::Kind, object::Resource};
 use super::{
     manifest,
     state::{Record, State, StatusOverride},
+    template,
 };
 
 /// The timeout of one request. It is short, so that an unreachable cluster fails fast; the engine
@@ -107,7 +108,14 @@ async fn stop_pod(state: &State) -> Result<(), Error> {
 /// Reserves the pod's name by creating a stopped pod, so that the shim's create request fails
 /// if it is still in flight. Returns `false` if the pod may already exist.
 async fn reserve_name(state: &State, client: &Client, record: &Record) -> Result<bool, Error> {
-    let mut pod = manifest::pod(&state.plan()?.spec, record);
+    let spec = state.plan()?.spec;
+    // Without a usable template, the shim cannot send a create request either.
+    let template = match template::fetch(client, &spec, record).await {
+        Ok(template) => template,
+        Err(error) if error.is_transient() => return Err(error.into()),
+        Err(_) => return Ok(false),
+    };
+    let Ok(mut pod) = template::pod(&spec, record, template) else { return Ok(false) };
     pod.spec.get_or_insert_default().run_state = RunState::Stopped.to_string();
     match client.create(pod.into_object()).await {
         Ok(_) => Ok(true),

@@ -38,6 +38,7 @@ use super::{
     backend::{self, RemoteBackend},
     manifest, ports,
     state::{Record, State, StatusOverride},
+    template,
 };
 
 /// The first argument of `boss-node`.
@@ -197,7 +198,10 @@ impl RemotePod<'_> {
             sandbox.start(options).await.map_err(|error| remote_failure(&error))?;
             return Ok(sandbox);
         }
-        self.create(manifest::pod(&self.spec, &self.record).into_object()).await?;
+        let fetch = || template::fetch(&self.client, &self.spec, &self.record);
+        let template = retry(fetch).await.map_err(|error| remote_failure(&error))?;
+        let object = template::pod(&self.spec, &self.record, template)?.into_object();
+        self.create(object).await?;
         let pod = retry(|| handle.pod()).await.map_err(|error| remote_failure(&error))?;
         let sandbox = Sandbox::of(&self.client, pod);
         self.set_seen(true)?;

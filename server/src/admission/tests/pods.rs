@@ -304,3 +304,16 @@ fn a_kernel_image_takes_one_bounded_line_of_arguments_and_no_container_image() {
     check_invalid(&manifest("DiskImage", "quiet", ""), field);
     check_invalid(&manifest("KernelImage", "", "image: a"), "spec.containers");
 }
+
+#[test]
+fn a_remote_template_names_a_pool_and_no_image() {
+    let manifest = |uri: &str, container: &str| {
+        pod(&format!(
+            "artifact: {{type: RemoteTemplate, uri: '{uri}'}}, containers: [{{{container}}}]"
+        ))
+    };
+    try_create(&admin(), &manifest("pool:python", "")).unwrap();
+    check_invalid(&manifest("e2b:python", ""), "spec.artifact.uri");
+    check_invalid(&manifest("pool:other/python", ""), "spec.artifact.uri");
+    check_invalid(&manifest("pool:python", "image: a"), "spec.artifact");
+}

@@ -10,6 +10,7 @@ mod network;
 mod network_groups;
 pub(super) mod placement;
 pub(super) mod ports;
+mod remote_template;
 mod security;
 mod sources;
 mod virtual_machine;
@@ -121,6 +122,7 @@ fn check_spec(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Report) {
     security::check_pod(spec, report);
     containers::check(spec, class, report);
     ephemeral::check(stored, spec, report);
+    remote_template::check(stored, spec, report);
     virtual_machine::check(spec, class, report);
     credentials::check(stored, spec, report);
     sources::check(spec, report);
