@@ -79,7 +79,7 @@ kind: Pod
 metadata: {name: web, labels: {app: web}}
 spec:
   sandboxClass: remote
-  network: {mode: nat}
+  network: {mode: bridge}
   containers:
   - image: localhost/shell
     imagePullPolicy: Never

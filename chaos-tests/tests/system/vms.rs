@@ -39,7 +39,7 @@ kind: Pod
 metadata: {name: web, labels: {app: web}}
 spec:
   sandboxClass: microvm
-  network: {mode: nat, egress: [none]}
+  network: {mode: tap, egress: [none]}
   terminationGracePeriodSeconds: 5
   securityContext: {runAsUser: 1000, runAsGroup: 2000}
   volumes: [{name: page, configMap: {name: page}}, {name: scratch, emptyDir: {}}]

@@ -317,3 +317,18 @@ fn a_remote_template_names_a_pool_and_no_image() {
     check_invalid(&manifest("pool:other/python", ""), "spec.artifact.uri");
     check_invalid(&manifest("pool:python", "image: a"), "spec.artifact");
 }
+
+#[test]
+fn a_pod_stores_the_aliases_of_the_pod_network_as_nat() {
+    for (class, mode, stored) in [
+        ("container", "bridge", "nat"),
+        ("container", "overlay", "nat"),
+        ("microvm", "tap", "nat"),
+        ("container", "tap", "tap"),
+    ] {
+        let mut pod = object(&pod(&format!("sandboxClass: {class}, network: {{mode: {mode}}}")));
+        defaults::fill(&mut pod);
+        let spec = boss_proto::references::spec_of(&pod).unwrap();
+        assert_eq!(spec.network.as_ref().unwrap().mode, stored, "{class} {mode}");
+    }
+}
