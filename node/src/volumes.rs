@@ -5,6 +5,7 @@ mod claimed;
 mod empty;
 mod files;
 mod host_path;
+mod image;
 mod memory;
 mod removal;
 mod store;
@@ -28,6 +29,7 @@ pub use host_path::{Kind, UnknownType};
 pub use store::{ClaimStore, Entry, Record, uid_of as claim_uid};
 pub use usage::SizeLimitExceeded;
 
+pub(crate) use image::ImageVolume;
 pub(crate) use removal::{make_accessible, remove_contents};
 
 use memory::Memory;
@@ -63,6 +65,8 @@ pub enum Content {
         /// Whether the pod mounts the volume read-only.
         read_only: bool,
     },
+    /// An image volume. It is empty until its image is mounted.
+    Image,
     /// A hostPath volume.
     Host {
         /// The path on the host.
@@ -154,6 +158,11 @@ impl Volumes {
                 if let Some(group) = group {
                     claimed::apply_fs_group(&dir, group).map_err(fs_group_error)?;
                 }
+                Ok(dir)
+            }
+            Content::Image => {
+                let dir = self.image(pod, name).placeholder();
+                create_private_directory(&dir)?;
                 Ok(dir)
             }
             Content::Host { path, kind } => {

@@ -128,6 +128,11 @@ impl PodVolumes {
         volumes
     }
 
+    /// The volume store on disk.
+    pub(crate) fn store(&self) -> &Volumes {
+        &self.0.settings.volumes
+    }
+
     /// The claims of this node.
     pub(crate) fn claims(&self) -> &NodeClaims {
         &self.0.claims
@@ -388,7 +393,8 @@ impl PodVolumes {
         Ok(Content::Files { medium: Medium::Memory, files })
     }
 
-    async fn run_blocking<T: Send + 'static>(
+    /// Runs blocking work on volumes.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

@@ -64,6 +64,7 @@ const FEATURES: &[Feature] = &[
     Feature::Secrets,
     Feature::Projected,
     Feature::DownwardApi,
+    Feature::ImageVolumes,
     Feature::PersistentVolumes,
     Feature::SubPath,
     Feature::FsGroup,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use boss_proto::{
     builds::{BUILT_IMAGES_ANNOTATION, STEP_ANNOTATION},
     intent::SandboxClass,
-    snapshots,
+    references, snapshots,
     v1::{Container, Pod, PodSpec},
 };
 
@@ -37,15 +37,15 @@ impl AdmissionContext<'_> {
 
     fn resolve_tags(&self, pod: &mut Pod) {
         let (Some(metadata), Some(spec)) = (&mut pod.metadata, &mut pod.spec) else { return };
-        let resolve = |container: &Container| {
-            let tag = builds::find_tag(self.view, &metadata.namespace, &container.image)?;
+        let resolve = |image: &str| {
+            let tag = builds::find_tag(self.view, &metadata.namespace, image)?;
             builds::tagged_snapshot(tag).map(snapshots::image)
         };
         let class = SandboxClass::resolve(spec);
         if !matches!(class, Ok(SandboxClass::Container | SandboxClass::Microvm)) {
             return;
         }
-        let Some(first) = containers(spec).find_map(resolve) else { return };
+        let Some(first) = references::images(spec).find_map(resolve) else { return };
         if !super::image_keys::required(self.view, &metadata.namespace).is_empty() {
             let message = "the namespace requires signed images, so they come from registries: push the built image, and sign it";
             return self.warn("built-images", message.to_owned());
@@ -57,10 +57,9 @@ impl AdmissionContext<'_> {
             return self.warn("built-images", message);
         }
         let mut names = BTreeMap::new();
-        for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
-            if let Some(image) = resolve(container) {
-                names
-                    .insert(container.name.clone(), std::mem::replace(&mut container.image, image));
+        for (key, image) in images_mut(spec) {
+            if let Some(snapshot) = resolve(image.as_str()) {
+                names.insert(key, std::mem::replace(image, snapshot));
             }
         }
         let names = serde_json::json!(names).to_string();
@@ -73,14 +72,25 @@ fn keep_images(old: &Pod, pod: &mut Pod) {
     let Some(recorded) = annotation(old, BUILT_IMAGES_ANNOTATION) else { return };
     let (Some(stored), Some(spec)) = (&old.spec, &mut pod.spec) else { return };
     let names: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
-    let updated = spec.containers.iter_mut().chain(&mut spec.init_containers);
-    for (container, before) in updated.zip(containers(stored)) {
-        if container.name == before.name && names.get(&container.name) == Some(&container.image) {
-            container.image.clone_from(&before.image);
+    let mut stored = stored.clone();
+    for ((key, image), (stored_key, stored_image)) in images_mut(spec).zip(images_mut(&mut stored))
+    {
+        if key == stored_key && names.get(&key) == Some(&*image) {
+            *image = std::mem::take(stored_image);
         }
     }
     let annotations = &mut pod.metadata.get_or_insert_default().annotations;
     annotations.insert(BUILT_IMAGES_ANNOTATION.to_owned(), recorded.clone());
+}
+
+/// Returns the image of each container and image volume, with its key in the annotation.
+fn images_mut(spec: &mut PodSpec) -> impl Iterator<Item = (String, &mut String)> {
+    let containers = spec.containers.iter_mut().chain(&mut spec.init_containers);
+    let volumes = spec.volumes.iter_mut().filter_map(|volume| {
+        let source = volume.image.as_mut()?;
+        Some((format!("volumes/{}", volume.name), &mut source.reference))
+    });
+    containers.map(|container| (container.name.clone(), &mut container.image)).chain(volumes)
 }
 
 fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {

@@ -158,7 +158,7 @@ impl AdmissionContext<'_> {
     }
 }
 
-/// Returns the field and the image of each container. The image is empty if the node pulls none.
+/// Returns the field and the image of each container and image volume. The image is empty if the node pulls none.
 fn images(spec: &PodSpec) -> Vec<(String, &str)> {
     let is_pulled =
         !matches!(SandboxClass::resolve(spec), Ok(SandboxClass::Process | SandboxClass::Remote));
@@ -174,6 +174,14 @@ fn images(spec: &PodSpec) -> Vec<(String, &str)> {
                 if container.image.is_empty() { artifact } else { container.image.as_str() };
             images
                 .push((format!("spec.{list}[{index}].image"), if is_pulled { image } else { "" }));
+        }
+    }
+    for (index, volume) in spec.volumes.iter().enumerate() {
+        if let Some(source) = &volume.image {
+            images.push((
+                format!("spec.volumes[{index}].image.reference"),
+                source.reference.as_str(),
+            ));
         }
     }
     if spec.containers.is_empty() {

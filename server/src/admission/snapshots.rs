@@ -182,7 +182,7 @@ fn keep_source(stored: &PodSnapshotSpec, spec: &mut PodSnapshotSpec, report: &mu
 }
 
 /// Returns the snapshots on which the author of a pod or template needs `get`; none if the
-/// containers are unchanged.
+/// containers and their snapshots are unchanged.
 pub(super) fn newly_referenced(old: Option<&Object>, object: &Object) -> Vec<Key> {
     let (Some(spec), Some(metadata)) = (references::spec_of(object), object.metadata()) else {
         return Vec::new();
@@ -191,7 +191,9 @@ pub(super) fn newly_referenced(old: Option<&Object>, object: &Object) -> Vec<Key
     let mut used: Vec<Key> = snapshots::used_by(spec).map(key).collect();
     let before = old.and_then(references::spec_of).filter(|_| !used.is_empty());
     if before.is_some_and(|before| {
-        before.containers == spec.containers && before.init_containers == spec.init_containers
+        before.containers == spec.containers
+            && before.init_containers == spec.init_containers
+            && snapshots::used_by(before).eq(snapshots::used_by(spec))
     }) {
         used.clear();
     }

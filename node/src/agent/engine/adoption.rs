@@ -52,6 +52,7 @@ impl Engine {
         let pod_uids: Vec<&Uid> = self.pods.keys().chain(self.unsupported.keys()).collect();
         self.deps.accounts.remove_orphans(pod_uids.iter().copied().cloned().collect()).await;
         self.deps.volumes.sweep(pod_uids.into_iter().cloned().collect()).await;
+        self.deps.resources.adopt_image_volumes(self.deps.volumes.store());
         self.expire_saved_commands();
         self.count_running();
         Ok(())

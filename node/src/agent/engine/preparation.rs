@@ -92,9 +92,12 @@ impl Preparation {
         if let Some(builds) = &self.resources.builds {
             builds.prepare(&self.pod, spec, values).await?;
         }
-        let spec = &*spec;
-        let pull = || self.resources.pull_progress(&spec.id).map(|pull| pull.to_string());
-        let mut preparing = Box::pin(self.resources.prepare(&*self.runtime, spec));
+        let pull = || self.resources.pull_progress(&self.spec.id).map(|pull| pull.to_string());
+        let mut preparing = Box::pin(async {
+            let Self { resources, runtime, sources, pod, .. } = self;
+            resources.mount_image_volumes(&**runtime, &sources.volumes, pod, spec).await?;
+            resources.prepare(&**runtime, spec).await
+        });
         let mut reported = None;
         let mut delay = FIRST_REPORT_DELAY;
         loop {
@@ -112,7 +115,7 @@ impl Preparation {
             self.reply.report(Progress::Pulled(pulled)).await;
         }
         let delivered = self.sources.credentials.deliver(&self.pod).await;
-        delivered.map_err(|error| runtime::Error::Waiting(config_wait_reason(&error, spec)))
+        delivered.map_err(|error| runtime::Error::Waiting(config_wait_reason(&error, &self.spec)))
     }
 
     /// Removes the container's sandboxes except the current one, and those that are kept for their

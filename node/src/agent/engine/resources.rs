@@ -3,6 +3,7 @@
 mod command;
 mod directory;
 mod etc_files;
+mod image_volumes;
 mod images;
 mod pull_progress;
 mod snapshots;
@@ -25,7 +26,7 @@ use boss_sandbox::{
     files::ImageRef,
 };
 
-use self::images::Pull;
+use self::{image_volumes::VolumeImages, images::Pull};
 use crate::{
     agent::{builds::Builds, snapshots::Fetcher},
     artifacts::{ImageGuard, Images},
@@ -43,6 +44,7 @@ pub struct PodResources {
     fetcher: Option<Fetcher>,
     pub(super) builds: Option<Arc<Builds>>,
     sandboxes: Arc<Mutex<BTreeMap<SandboxId, Allocation>>>,
+    volume_images: Arc<Mutex<VolumeImages>>,
 }
 
 /// The resources of one sandbox.
@@ -68,7 +70,14 @@ impl PodResources {
     /// Creates the set with no pods.
     #[must_use]
     pub fn new(images: Images, networks: Option<Networks>) -> Self {
-        Self { images, networks, fetcher: None, builds: None, sandboxes: Arc::default() }
+        Self {
+            images,
+            networks,
+            fetcher: None,
+            builds: None,
+            sandboxes: Arc::default(),
+            volume_images: Arc::default(),
+        }
     }
 
     /// Enables snapshots, and images that were imported on other nodes.
@@ -162,6 +171,7 @@ impl PodResources {
     /// Releases everything of a pod whose sandboxes are removed.
     pub fn release(&self, pod: &Uid) {
         self.lock().retain(|id, _| id.uid != pod.as_str());
+        self.lock_volume_images().remove(pod);
         self.release_network(pod);
     }
 

@@ -112,7 +112,11 @@ impl Sources<'_> {
             projected,
             downward_api,
             persistent_volume_claim,
+            image,
         } = volume;
+        if image.is_some() {
+            return Ok(Content::Image);
+        }
         if let Some(source) = persistent_volume_claim {
             let claim = self.claims.get(&source.claim_name).cloned();
             let claim = claim.ok_or(ConfigError::NotFetched("claim"))?;

@@ -35,7 +35,7 @@ pub(super) fn for_container(
         check_sub_path(volume, &part)?;
         let is_always_read_only = matches!(
             volume.content,
-            Content::Files { .. } | Content::Claimed { read_only: true, .. }
+            Content::Files { .. } | Content::Image | Content::Claimed { read_only: true, .. }
         );
         Ok(Mount {
             source: volume.source.clone(),

@@ -19,6 +19,7 @@ pub(super) const FEATURES: &[Feature] = &[
     Feature::Secrets,
     Feature::Projected,
     Feature::DownwardApi,
+    Feature::ImageVolumes,
     Feature::PersistentVolumes,
     Feature::SubPath,
     Feature::FsGroup,

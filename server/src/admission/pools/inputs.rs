@@ -53,8 +53,8 @@ pub(super) fn keys(view: &View, pool: &Record) -> BTreeSet<Key> {
     keys.extend(webhooks::pod_mutators(view, namespace).into_iter().cloned());
     if let Some(spec) = references::spec_of(&pool.object) {
         keys.extend(referenced_keys(namespace, spec));
-        for container in spec.containers.iter().chain(&spec.init_containers) {
-            let tag = crate::builds::find_tag(view, namespace, &container.image);
+        for image in references::images(spec) {
+            let tag = crate::builds::find_tag(view, namespace, image);
             keys.extend(tag.map(|tag| tag.key.clone()));
         }
     }

@@ -175,8 +175,7 @@ fn is_assigned(snapshot: &v1::PodSnapshot, node: &NodeName) -> bool {
 fn has_pod(view: &View, node: &NodeName, namespace: &str, is_match: impl Fn(&str) -> bool) -> bool {
     let pods = view.pods_on_node(node).filter(|record| record.key.namespace == namespace);
     let specs = pods.filter_map(|record| record.pod()?.spec.as_ref());
-    let mut containers = specs.flat_map(|spec| spec.containers.iter().chain(&spec.init_containers));
-    containers.any(|container| is_match(&container.image))
+    specs.flat_map(boss_proto::references::images).any(is_match)
 }
 
 /// Returns the other Ready nodes that report an imported image of this name. If their digests

@@ -70,7 +70,7 @@ impl PodResources {
 
     /// Pulls the image. As in Kubernetes, an invalid image name also makes the container wait: the
     /// rest of the pod may be valid.
-    async fn pull(
+    pub(super) async fn pull(
         &self,
         spec: &Spec,
         container: &Container,
@@ -120,7 +120,7 @@ impl PodResources {
     }
 }
 
-fn pull_failure_reason(error: &artifacts::Error) -> WaitReason {
+pub(super) fn pull_failure_reason(error: &artifacts::Error) -> WaitReason {
     WaitReason {
         reason: Reason::ArtifactFetchFailed,
         waiting: error.reason(),

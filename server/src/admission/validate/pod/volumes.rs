@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use boss_proto::{
-    intent::{HostPathType, MountPropagation, StorageMedium, UnknownWord},
+    image::Reference,
+    intent::{HostPathType, ImagePullPolicy, MountPropagation, StorageMedium, UnknownWord},
     labels,
     limits::POD_TOKEN_LIFETIME_MAX,
     quantity::Bytes,
     v1::{
-        Container, EmptyDirVolume, HostPathVolume, KeyToPath, ProjectedVolume,
+        Container, EmptyDirVolume, HostPathVolume, ImageVolume, KeyToPath, ProjectedVolume,
         ServiceAccountTokenProjection, Volume, VolumeMount, VolumeProjection,
     },
 };
@@ -45,6 +46,7 @@ fn check_source(field: &str, volume: &Volume, report: &mut Report) {
         projected,
         downward_api,
         persistent_volume_claim,
+        image,
     } = volume;
     let sources = [
         empty_dir.is_some(),
@@ -54,9 +56,10 @@ fn check_source(field: &str, volume: &Volume, report: &mut Report) {
         projected.is_some(),
         downward_api.is_some(),
         persistent_volume_claim.is_some(),
+        image.is_some(),
     ];
     if sources.into_iter().filter(|is_set| *is_set).count() != 1 {
-        let hint = "use emptyDir, hostPath, configMap, secret, projected, downwardAPI or persistentVolumeClaim";
+        let hint = "use emptyDir, hostPath, configMap, secret, projected, downwardAPI, image or persistentVolumeClaim";
         report.add(field, "must have exactly one source", hint);
     }
     if let Some(source) = empty_dir {
@@ -88,6 +91,19 @@ fn check_source(field: &str, volume: &Volume, report: &mut Report) {
         let field_path = format!("{field}.persistentVolumeClaim.claimName");
         report.check(field_path, labels::check_dns_name(&source.claim_name));
     }
+    if let Some(source) = image {
+        check_image(&format!("{field}.image"), source, report);
+    }
+}
+
+fn check_image(field: &str, source: &ImageVolume, report: &mut Report) {
+    let reference_field = format!("{field}.reference");
+    if source.reference.is_empty() {
+        report.add(reference_field, "is missing", "name the image to mount");
+    } else {
+        report.check(reference_field, source.reference.parse::<Reference>().map(drop));
+    }
+    report.check_value::<ImagePullPolicy>(format!("{field}.pullPolicy"), &source.pull_policy);
 }
 
 fn check_empty_dir(field: &str, source: &EmptyDirVolume, report: &mut Report) {
