@@ -174,7 +174,8 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     let providers = Providers::new(
         open_runtimes(&start.config, &client, &images, &settings)?,
         Some(networks.clone()),
-    );
+    )
+    .with_start_limits(&start.config.providers.concurrent_starts_max);
     providers.start(&tasks).await;
 
     let reporter = Reporter::default();

@@ -109,6 +109,8 @@ pub struct Image {
 pub struct Options {
     /// The maximum unpacked size of one layer or one imported archive.
     pub unpacked_bytes_max: u64,
+    /// The total size of pulled images above which unused ones are removed.
+    pub cache_bytes_max: Option<u64>,
     /// The disk usage thresholds for garbage collection.
     pub watermarks: Watermarks,
     /// The settings for connecting to registries.
@@ -120,6 +122,7 @@ impl Default for Options {
         Self {
             // A larger layer is more likely a decompression bomb than a real image.
             unpacked_bytes_max: 64 * 1024 * 1024 * 1024,
+            cache_bytes_max: None,
             watermarks: Watermarks::default(),
             registries: Registries::default(),
         }

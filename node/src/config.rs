@@ -7,6 +7,7 @@ pub mod keys;
 mod network;
 mod providers;
 mod remote;
+mod start_limits;
 mod vm;
 mod volumes;
 mod wasm;

@@ -1,6 +1,8 @@
 //! The providers of this node and their latest health reports. A provider's health is determined by
 //! a self-test, which runs a trial sandbox.
 
+mod start_limits;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -18,8 +20,9 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::SandboxId;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, SemaphorePermit};
 
+use self::start_limits::StartLimits;
 use crate::{
     agent::intent::{self, Refusal},
     network::Networks,
@@ -40,6 +43,7 @@ pub struct Providers {
     /// Serializes the network self-test, which all providers share.
     network_test_lock: Arc<Mutex<()>>,
     changed: Arc<Notify>,
+    start_limits: StartLimits,
 }
 
 /// The self-tests of one provider, which run one at a time.
@@ -69,7 +73,19 @@ impl Providers {
             self_tests,
             network_test_lock: Arc::default(),
             changed: Arc::default(),
+            start_limits: StartLimits::default(),
         }
+    }
+
+    /// Limits the concurrent starts of the providers with these names.
+    #[must_use]
+    pub fn with_start_limits(self, limits: &BTreeMap<String, u16>) -> Self {
+        Self { start_limits: StartLimits::new(limits), ..self }
+    }
+
+    /// Waits until the provider may start another sandbox. Hold the result during the start.
+    pub(crate) async fn start_slot(&self, runtime: &dyn Runtime) -> Option<SemaphorePermit<'_>> {
+        self.start_limits.acquire(runtime.description().name()).await
     }
 
     /// The providers that this build supports.

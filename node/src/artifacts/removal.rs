@@ -1,7 +1,7 @@
-//! Removes images on request, and garbage-collects the least recently used ones when the disk fills. Never removes an image
-//! that a container uses, and never collects an imported one or a snapshot.
+//! Removes images on request, and garbage-collects the least recently used ones when the disk or the cache fills. Never
+//! removes an image that a container uses, and never collects an imported one or a snapshot.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use boss_base::tasks::OnExit;
 use rustix::fs::statvfs;
@@ -14,6 +14,9 @@ use super::{
 
 /// Frequent enough, because a disk takes at least minutes to fill.
 const GC_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval if the cache has a size limit, which a single pull can exceed. An image that was used
+/// more recently is kept, since its pull may not have returned yet.
+const CACHE_GC_INTERVAL: Duration = Duration::from_secs(5);
 /// A shorter digest prefix is more likely a mistyped name.
 const ID_LEN_MIN: usize = 6;
 
@@ -76,6 +79,8 @@ impl Images {
         let store = self.clone();
         let tasks = &self.settings().tasks;
         let token = tasks.token();
+        let has_limit = self.options().cache_bytes_max.is_some();
+        let interval = if has_limit { CACHE_GC_INTERVAL } else { GC_INTERVAL };
         let gc_loop = async move {
             loop {
                 if let Err(error) = store.collect_garbage().await {
@@ -83,7 +88,7 @@ impl Images {
                 }
                 tokio::select! {
                     () = token.cancelled() => return,
-                    () = tokio::time::sleep(GC_INTERVAL) => {}
+                    () = tokio::time::sleep(interval) => {}
                 }
             }
         };
@@ -100,7 +105,7 @@ impl Images {
         // Check again: the image may have been imported since the candidates were listed.
         let removed = self.remove_where(&[image], Record::is_collectable)?;
         if !removed.images.is_empty() {
-            tracing::info!(images = ?removed.names, bytes = removed.bytes, "removed an unused image: the disk is full");
+            tracing::info!(images = ?removed.names, bytes = removed.bytes, "removed an unused image to free disk space");
             // Having no subscriber is not an error.
             let _ = self.0.collected.send(removed);
         }
@@ -111,6 +116,7 @@ impl Images {
         let store = self.clone();
         let thresholds = self.options().watermarks;
         let collect = move || {
+            store.trim_cache()?;
             if store.usage_percent()? <= thresholds.high_percent {
                 return Ok(());
             }
@@ -124,6 +130,31 @@ impl Images {
             Ok(())
         };
         self.run_blocking("image-room", collect).await
+    }
+
+    /// Collects the least recently used images until the cache is within its size limit.
+    fn trim_cache(&self) -> Result<(), Error> {
+        let Some(bytes_max) = self.options().cache_bytes_max else { return Ok(()) };
+        let cutoff_s = self.now_s().saturating_sub(CACHE_GC_INTERVAL.as_secs());
+        let is_idle = |record: &Record| record.is_collectable() && record.last_used_s <= cutoff_s;
+        for image in self.list_unused(is_idle) {
+            if self.cache_bytes() <= bytes_max {
+                break;
+            }
+            self.collect(image)?;
+        }
+        Ok(())
+    }
+
+    /// The unpacked size of the pulled images. A shared layer counts once.
+    fn cache_bytes(&self) -> u64 {
+        let layers: BTreeSet<Digest> = self
+            .index()
+            .all()
+            .filter(|record| record.is_collectable())
+            .flat_map(|record| record.layers.iter().cloned())
+            .collect();
+        layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum()
     }
 
     /// Frees space for `bytes` by collecting unused images, or fails before anything is fetched.

@@ -11,6 +11,8 @@ pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems)
     let mut section = root.section("images", problems);
     let unpacked_bytes_max =
         section.number("unpacked_bytes_max", problems).unwrap_or(default.unpacked_bytes_max);
+    let cache_mib = section.number("cache_mib", problems).filter(|mib| *mib > 0);
+    let cache_bytes_max = cache_mib.map(|mib| mib.saturating_mul(1 << 20));
     let watermarks = read_watermarks(&mut section, problems);
     let credentials = section.text("credentials", problems).map(|text| base_dir.join(text));
     let mut registries = Registries { credentials, ..Registries::default() };
@@ -29,7 +31,7 @@ pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems)
         registries.by_name.insert(name, registry);
     }
     section.finish(problems);
-    Options { unpacked_bytes_max, watermarks, registries }
+    Options { unpacked_bytes_max, cache_bytes_max, watermarks, registries }
 }
 
 fn read_watermarks(section: &mut Section, problems: &mut Problems) -> Watermarks {

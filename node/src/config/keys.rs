@@ -22,6 +22,10 @@ pub const KEYS: &[(&str, &str)] = &[
         "whether providers that need no settings are enabled without a section of their own; default `true`",
     ),
     (
+        "providers.concurrent_starts_max.NAME",
+        "maximum number of sandboxes that this provider starts at the same time; further starts wait; default 0, no limit",
+    ),
+    (
         "providers.remote.servers",
         "API servers of the cluster that runs this node's pods of class `remote`, as `host:port`",
     ),
@@ -105,6 +109,10 @@ pub const KEYS: &[(&str, &str)] = &[
         "disk usage above which unused images are removed, except imported ones; default 85",
     ),
     ("images.prune_to_percent", "disk usage at which pruning stops; default 80"),
+    (
+        "images.cache_mib",
+        "total unpacked size of pulled images above which unused ones are removed, in MiB; default 0, no limit",
+    ),
     ("images.unpacked_bytes_max", "maximum unpacked size of one layer; default 64 GiB"),
     (
         "images.registries.NAME.plain_http",

@@ -1,6 +1,6 @@
 //! The section `[providers]`: which providers a node has beside `process` and `container`, and their settings.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use boss_base::config::{Problems, Section};
 
@@ -23,6 +23,8 @@ pub struct Providers {
     pub docker: Option<Docker>,
     /// gVisor and other OCI runtimes.
     pub oci: Vec<OciRuntime>,
+    /// The maximum number of concurrent starts by provider name; 0 means no limit.
+    pub concurrent_starts_max: BTreeMap<String, u16>,
 }
 
 impl Providers {
@@ -37,6 +39,7 @@ impl Providers {
             vm: Some(super::Vm::default()),
             docker: Some(Docker::default()),
             oci: ["runsc", "runc"].map(OciRuntime::with_defaults).into(),
+            concurrent_starts_max: BTreeMap::new(),
         }
     }
 }
@@ -59,7 +62,9 @@ pub(super) fn read(
         section_if_enabled(&mut section, name, detect, problems)
             .map(|settings| super::vm::read(settings, base_dir, problems))
     });
+    let start_limits = section.section("concurrent_starts_max", problems);
     let providers = Providers {
+        concurrent_starts_max: super::start_limits::read(start_limits, &oci, problems),
         microvm,
         vm,
         remote: section_if_enabled(&mut section, "remote", false, problems)

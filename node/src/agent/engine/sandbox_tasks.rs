@@ -150,6 +150,7 @@ impl SandboxTasks {
         let providers = self.settings.providers.clone();
         self.spawn("start", async move {
             let _guard = lock.await;
+            let _slot = providers.start_slot(&*sandbox.runtime).await;
             let progress = match sandbox.runtime.start(&sandbox.id, &values).await {
                 Ok(running) => Progress::Started(running),
                 Err(error) => Progress::NotStarted(
