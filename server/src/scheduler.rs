@@ -11,6 +11,7 @@ mod images;
 mod inter_pod;
 pub mod place_on_create;
 mod preempt;
+pub(crate) mod pulls;
 pub mod queue;
 mod rankings;
 mod remedies;
@@ -22,6 +23,7 @@ use boss_proto::{
     ids::NodeName,
     intent::Pressure,
     prefix::Prefix,
+    scheduling::SchedulerProfile,
     v1::{NodeStatus, PodSpec, Provider},
 };
 use boss_raft::state::{
@@ -35,7 +37,6 @@ use boss_raft::state::{
 
 use self::{
     cluster::Candidate,
-    images::PodImages,
     inter_pod::InterPodConstraints,
     queue::depends_on_other_pods,
     rankings::{RankedNode, Ranking, Template},
@@ -131,7 +132,7 @@ fn can_use_ranking(cluster: &Cluster, pod: &Record, spec: &PodSpec) -> bool {
 
 /// Places the pod with its template's cached ranking. Returns `None` if it fits nowhere.
 fn place_by_ranking(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Option<Placement> {
-    let template = Template::from_spec(spec);
+    let template = Template::new(&pod.key.namespace, spec);
     let mut ranking = cluster.rankings.take(&template);
     let constraints = InterPodConstraints::default();
     let last = Evaluator::new(cluster, pod, spec, &constraints).rank(&mut ranking);
@@ -201,7 +202,7 @@ struct Evaluator<'a> {
     pod: &'a Record,
     spec: &'a PodSpec,
     constraints: &'a InterPodConstraints,
-    images: PodImages<'a>,
+    images: Vec<String>,
     claims: Vec<Claim>,
 }
 
@@ -212,7 +213,7 @@ impl<'a> Evaluator<'a> {
         spec: &'a PodSpec,
         constraints: &'a InterPodConstraints,
     ) -> Self {
-        let images = cluster.images().needed_by(spec);
+        let images = images::needed_by(&pod.key.namespace, spec);
         Self { cluster, pod, spec, constraints, images, claims: cluster.claims_of(pod) }
     }
 
@@ -223,17 +224,21 @@ impl<'a> Evaluator<'a> {
         // image, so add those first.
         let selected_node =
             self.spec.node_selector.get(HOSTNAME_LABEL).map(|hostname| NodeName::new(&**hostname));
-        for name in selected_node.iter().chain(self.images.sample_nodes()) {
+        let with_images =
+            self.images.iter().flat_map(|name| self.cluster.images().sample_nodes(name));
+        for name in selected_node.iter().chain(with_images) {
             if !ranking.is_current(name) {
                 self.rank_one(name.clone(), ranking);
             }
         }
         let mut round_robin = self.cluster.candidates_round_robin().map(|(name, _)| name);
         let mut last = None;
+        // A sample would miss the few nodes that bin packing is filling.
+        let may_sample = SchedulerProfile::of(self.spec) != SchedulerProfile::MostAllocated;
         for evaluated in 0.. {
             // A node that the pod prefers to avoid is chosen only after all nodes have been
             // evaluated.
-            let best = ranking.best().filter(|(best, _)| best.score.penalty == 0);
+            let best = ranking.best().filter(|(best, _)| may_sample && best.score.penalty == 0);
             let needed = |feasible_count| {
                 if feasible_count < FEASIBLE_MIN { FEASIBLE_MIN } else { EVALUATED_MIN }
             };
@@ -316,13 +321,13 @@ impl<'a> Evaluator<'a> {
         tests::EVALUATED.set(tests::EVALUATED.get() + 1);
         let providers = self.providers(name, candidate)?;
         let penalty = self.constraints.penalty(candidate.node);
-        let missing_bytes = self.images.missing_bytes(name);
+        let pull_bytes = self.cluster.pull_bytes(name, &self.images);
         let fits = providers.into_iter().map(|provider| {
-            let estimate = ReadyEstimate::new(self.spec, candidate, provider, missing_bytes);
+            let estimate = ReadyEstimate::new(self.spec, candidate, provider, pull_bytes);
             let score = Score::new(self.spec, name, candidate, &estimate, penalty);
             Fit { score, provider: &provider.name, estimate }
         });
-        fits.min().ok_or_else(Vec::new)
+        fits.min_by_key(|fit| (fit.estimate.provider_us(), fit.provider)).ok_or_else(Vec::new)
     }
 }
 

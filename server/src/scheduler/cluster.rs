@@ -13,7 +13,8 @@ use boss_proto::{
     intent::PodPhase,
     key::Key,
     kind::Kind,
-    v1::{Node, NodeImage, PodAffinityTerm, PodSpec},
+    object::Resource,
+    v1::{Node, NodeImage, PodAffinityTerm, PodSnapshot, PodSpec},
 };
 use boss_raft::state::{
     ApplyVersion, Record, View,
@@ -25,7 +26,12 @@ use boss_raft::state::{
 };
 
 use super::{
-    Placement, affinity_index::AffinityIndex, claims::Claims, images::Images, rankings::Rankings,
+    Placement,
+    affinity_index::AffinityIndex,
+    claims::Claims,
+    images::{Images, needed_by},
+    pulls::Pulls,
+    rankings::Rankings,
 };
 
 /// The nodes and their resource usage.
@@ -39,6 +45,7 @@ pub struct Cluster {
     usage: HashMap<NodeName, Usage>,
     pods: HashMap<Key, AssignedPod>,
     images: Images,
+    pulls: Pulls,
     claims: Claims,
     pub(super) affinity: AffinityIndex,
     /// Invalidated for a node whenever it or its usage changes.
@@ -114,6 +121,9 @@ impl Cluster {
         view.list(Kind::Node, None).for_each(|node| cluster.set_node(node.clone()));
         for claim in view.list(Kind::PersistentVolumeClaim, None) {
             cluster.set_claim(&claim.key, Some(claim.clone()));
+        }
+        for snapshot in view.list(Kind::PodSnapshot, None) {
+            cluster.set_snapshot(&snapshot.key, Some(&**snapshot));
         }
         for namespace in view.list(Kind::Namespace, None) {
             cluster.affinity.set_namespace(&namespace.key.name, Some(namespace.clone()));
@@ -203,12 +213,47 @@ impl Cluster {
         &self.images
     }
 
+    /// Adds, updates or removes a snapshot.
+    pub(super) fn set_snapshot(&mut self, key: &Key, current: Option<&Record>) {
+        let snapshot = current.and_then(|record| PodSnapshot::from_object(&record.object));
+        if self.images.set_snapshot(key, snapshot) {
+            self.rankings.clear();
+        }
+    }
+
+    /// Returns the bytes that the node must pull before it has these images.
+    pub(super) fn pull_bytes(&self, node: &NodeName, names: &[String]) -> u64 {
+        self.pulls.bytes_until_present(&self.images, node, names)
+    }
+
+    fn reserve_pulls(&mut self, record: &Record, node: &NodeName) {
+        let namespace = &record.key.namespace;
+        let names = record.inspect_pod(|pod| Some(needed_by(namespace, pod.spec.as_ref()?)));
+        let mut names = names.unwrap_or_default();
+        names.retain(|name| self.images.missing_bytes(node, name) > 0);
+        self.pulls.reserve(&record.key, node, names);
+    }
+
+    fn release_pulls(&mut self, record: &Record) {
+        if let Some((node, names)) = self.pulls.release(&record.key)
+            && record.is_pod_matching(|pod| pod.phase == PodPhase::Running)
+        {
+            self.images.add_cached_snapshots(&node, &names);
+        }
+    }
+
     /// Adds or updates a pod. Returns the node on which this freed resources, if any.
     pub fn set_pod(&mut self, record: Arc<Record>) -> Option<NodeName> {
         let before =
             self.pods.get(&record.key).map(AssignedPod::released_resources).unwrap_or_default();
         let freed = self.release(&record.key);
-        if let Some(assigned) = AssignedPod::from_record(&record) {
+        let assigned = AssignedPod::from_record(&record);
+        match assigned.as_ref().filter(|assigned| assigned.starting) {
+            Some(assigned) if freed.as_ref() == Some(&assigned.node) => {}
+            Some(assigned) => self.reserve_pulls(&record, &assigned.node),
+            None => self.release_pulls(&record),
+        }
+        if let Some(assigned) = assigned {
             let frees_more = assigned.released_resources() > before;
             let frees_nothing = freed.as_ref() == Some(&assigned.node) && !frees_more;
             self.insert_pod(assigned);
@@ -219,6 +264,7 @@ impl Cluster {
 
     /// Removes a pod. Returns the node on which this freed resources, if any.
     pub fn remove_pod(&mut self, key: &Key) -> Option<NodeName> {
+        self.pulls.release(key);
         self.release(key)
     }
 
@@ -226,6 +272,7 @@ impl Cluster {
     /// assumption.
     pub fn assume(&mut self, pod: Arc<Record>, placement: &Placement) {
         self.release(&pod.key);
+        self.reserve_pulls(&pod, &placement.node);
         let node = placement.node.clone();
         let provider = placement.provider.clone();
         let has_address = pod.pod_summary().is_some_and(|pod| pod.has_own_network);

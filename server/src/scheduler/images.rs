@@ -1,17 +1,22 @@
-//! Indexes the images that nodes report, so that a pod can be placed where the least must be
-//! pulled.
+//! Indexes the images and snapshots that nodes have, so that a pod can be placed where the least
+//! must be pulled.
 
 use std::collections::{HashMap, HashSet};
 
 use boss_proto::{
     ids::NodeName,
     image::Reference,
+    intent::SandboxClass,
+    key::Key,
     quantity::Bytes,
-    v1::{NodeImage, PodSpec},
+    references, snapshots,
+    v1::{NodeImage, PodSnapshot, PodSpec},
 };
 
 /// The number of nodes with an image that are always included in a pod's candidates.
 const SAMPLE_NODES_MAX: usize = 8;
+/// The assumed size of an image that no node has.
+const UNKNOWN_IMAGE_BYTES: u64 = 100 << 20;
 
 /// An index of images by full name and by node.
 #[derive(Debug, Default)]
@@ -21,16 +26,11 @@ pub(super) struct Images {
 }
 
 /// The size of one image and the nodes that have it.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct ImageLocations {
     size_bytes: u64,
     nodes: HashSet<NodeName>,
 }
-
-/// The images of one pod. Images that no node has are left out, because they are equally missing
-/// everywhere.
-#[derive(Debug, Default)]
-pub(super) struct PodImages<'a>(Vec<&'a ImageLocations>);
 
 impl Images {
     /// Replaces a node's images. Returns whether the known size of any image changed, which affects
@@ -71,60 +71,91 @@ impl Images {
         }
     }
 
-    /// Returns the known images that the pod needs.
-    pub(super) fn needed_by(&self, pod: &PodSpec) -> PodImages<'_> {
-        if self.by_name.is_empty() {
-            return PodImages::default();
+    /// Replaces the locations of a snapshot. Returns whether they changed.
+    pub(super) fn set_snapshot(&mut self, key: &Key, snapshot: Option<&PodSnapshot>) -> bool {
+        let name = snapshot_name(&key.namespace, &key.name);
+        let current = snapshot.and_then(|snapshot| {
+            let status = snapshot.status.as_ref()?;
+            let content = status.content.as_ref()?;
+            let blobs = content.layers.iter().chain(&content.files);
+            Some(ImageLocations {
+                size_bytes: blobs.map(snapshots::blob_bytes).fold(0, u64::saturating_add),
+                nodes: status.nodes.iter().map(|node| NodeName::new(node.as_str())).collect(),
+            })
+        });
+        let is_changed = self.by_name.remove(&name) != current;
+        self.by_name.extend(current.map(|locations| (name, locations)));
+        is_changed
+    }
+
+    /// Records that a node has fetched the snapshots among these images. Nodes do not report such
+    /// cached copies.
+    pub(super) fn add_cached_snapshots(&mut self, node: &NodeName, names: &[String]) {
+        for name in names.iter().filter(|name| snapshots::name_of(name).is_some()) {
+            if let Some(locations) = self.by_name.get_mut(name) {
+                locations.nodes.insert(node.clone());
+            }
         }
-        let containers = pod.init_containers.iter().chain(&pod.containers);
-        let names: HashSet<String> = containers
-            .filter_map(|container| container.image.parse::<Reference>().ok())
-            .map(|name| name.to_string())
-            .collect();
-        PodImages(names.iter().filter_map(|name| self.by_name.get(name)).collect())
+    }
+
+    /// Returns a few of the nodes that have the image.
+    pub(super) fn sample_nodes(&self, name: &str) -> Vec<&NodeName> {
+        let nodes = self.by_name.get(name).into_iter().flat_map(|locations| &locations.nodes);
+        nodes.take(SAMPLE_NODES_MAX).collect()
+    }
+
+    /// Returns the unpacked size of the image, or 0 if the node has it.
+    pub(super) fn missing_bytes(&self, node: &NodeName, name: &str) -> u64 {
+        match self.by_name.get(name) {
+            Some(locations) if locations.nodes.contains(node) => 0,
+            Some(locations) => locations.size_bytes,
+            None => UNKNOWN_IMAGE_BYTES,
+        }
     }
 }
 
-impl PodImages<'_> {
-    /// Returns a few of the nodes that have each image.
-    pub(super) fn sample_nodes(&self) -> impl Iterator<Item = &NodeName> {
-        self.0.iter().flat_map(|locations| locations.nodes.iter().take(SAMPLE_NODES_MAX))
+/// Returns the names in the index of the images that a pod's node needs, without duplicates.
+pub(super) fn needed_by(namespace: &str, pod: &PodSpec) -> Vec<String> {
+    if matches!(pod.sandbox_class.parse(), Ok(SandboxClass::Process | SandboxClass::Remote)) {
+        return Vec::new();
     }
+    let index_name = |image: &str| match snapshots::name_of(image) {
+        Some(name) => Some(snapshot_name(namespace, name)),
+        None => image.parse::<Reference>().ok().map(|name| name.to_string()),
+    };
+    let mut names: Vec<String> = references::images(pod).filter_map(index_name).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
+}
 
-    /// Returns the unpacked size of the images that the node would have to pull.
-    pub(super) fn missing_bytes(&self, node: &NodeName) -> u64 {
-        let missing = self.0.iter().filter(|locations| !locations.nodes.contains(node));
-        missing.map(|locations| locations.size_bytes).fold(0, u64::saturating_add)
-    }
+fn snapshot_name(namespace: &str, name: &str) -> String {
+    snapshots::image(&format!("{namespace}/{name}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use boss_proto::v1::Container;
-
     use super::*;
 
-    fn image(name: &str, size: &str) -> NodeImage {
-        NodeImage { names: vec![name.to_owned()], size: size.to_owned(), ..NodeImage::default() }
-    }
-
     #[test]
-    fn an_image_counts_as_missing_only_if_another_node_has_it() {
+    fn an_image_has_its_reported_size_while_any_node_has_it() {
+        let name = "docker.io/library/debian:12";
+        let reported = [NodeImage {
+            names: vec![name.to_owned()],
+            size: "1Mi".into(),
+            ..NodeImage::default()
+        }];
         let nodes = ["a", "b"].map(NodeName::new);
+        let missing =
+            |images: &Images| nodes.each_ref().map(|node| images.missing_bytes(node, name));
         let mut images = Images::default();
-        images.set(&nodes[0], &[image("docker.io/library/debian:12", "100Mi")]);
-        let container = |image: &str| Container { image: image.to_owned(), ..Container::default() };
-        let containers = vec![container("debian:12"), container("nobody/has:this")];
-        let pod = PodSpec { containers, ..PodSpec::default() };
-        let missing = |images: &Images| {
-            nodes.each_ref().map(|node| images.needed_by(&pod).missing_bytes(node))
-        };
-        assert_eq!(missing(&images), [0, 100 << 20]);
-        images.set(&nodes[1], &[image("docker.io/library/debian:12", "100Mi")]);
+        images.set(&nodes[0], &reported);
+        assert_eq!(missing(&images), [0, 1 << 20]);
+        images.set(&nodes[1], &reported);
         images.set(&nodes[0], &[]);
-        assert_eq!(missing(&images), [100 << 20, 0]);
+        assert_eq!(missing(&images), [1 << 20, 0]);
         images.remove(&nodes[1]);
-        assert_eq!(missing(&images), [0, 0]);
+        assert_eq!(missing(&images), [UNKNOWN_IMAGE_BYTES; 2]);
         assert!(images.by_name.is_empty() && images.by_node.is_empty());
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use boss_proto::{ids::NodeName, v1::PodSpec};
 
 use super::{
+    images::needed_by,
     queue::shape_of,
     score::{ReadyEstimate, Score},
 };
@@ -22,9 +23,8 @@ pub(super) struct Template {
 }
 
 impl Template {
-    pub(super) fn from_spec(spec: &PodSpec) -> Self {
-        let images = spec.containers.iter().map(|container| container.image.clone()).collect();
-        Self { shape: shape_of(spec), images }
+    pub(super) fn new(namespace: &str, spec: &PodSpec) -> Self {
+        Self { shape: shape_of(spec), images: needed_by(namespace, spec) }
     }
 }
 

@@ -5,11 +5,12 @@ use std::fmt;
 use boss_proto::{
     ids::NodeName,
     intent::{SandboxClass, TaintEffect},
+    scheduling::SchedulerProfile,
     v1::{Node, PodSpec, Provider},
 };
 use boss_raft::state::feasible::{ResourceAmounts, class_for, term_matches, tolerates};
 
-use super::cluster::Candidate;
+use super::{cluster::Candidate, pulls};
 
 /// A node's score for a pod; the lowest wins. Ties are broken by node name, so that the decision
 /// is deterministic.
@@ -18,6 +19,8 @@ pub struct Score {
     /// The penalty for unmet preferences: untolerated PreferNoSchedule taints, and the weights of
     /// preferred affinity terms that do not hold. Users' preferences take precedence over speed.
     pub penalty: u32,
+    /// The node's rank by utilization and pod count, for the profiles that put those before speed.
+    pub allocation_rank: (u64, u32),
     /// The expected time to ready in microseconds, rounded up to a power of two. A difference of a
     /// few per cent is noise and must not send every pod to one node.
     pub ready_in_us: u64,
@@ -38,12 +41,20 @@ impl Score {
         estimate: &ReadyEstimate,
         penalty: u32,
     ) -> Self {
-        let ready_in_us = estimate.sum_us().checked_next_power_of_two().unwrap_or(u64::MAX);
+        let ready_in_us = round_up(estimate.sum_us());
+        let utilization = utilization(pod, candidate);
+        let pod_count = candidate.used.pods;
+        let allocation_rank = match SchedulerProfile::of(pod) {
+            SchedulerProfile::Default => (0, 0),
+            SchedulerProfile::LeastAllocated => (utilization, pod_count),
+            SchedulerProfile::MostAllocated => (u64::MAX - utilization, u32::MAX - pod_count),
+        };
         Self {
+            allocation_rank,
             penalty: self::penalty(pod, candidate.node).saturating_add(penalty),
             ready_in_us,
-            utilization: utilization(pod, candidate),
-            pod_count: candidate.used.pods,
+            utilization,
+            pod_count,
             node: name.clone(),
         }
     }
@@ -83,10 +94,6 @@ fn default_start_us(pod: &PodSpec, provider: &Provider) -> u64 {
     }
 }
 
-/// The assumed rate of pulling and unpacking images, in bytes per microsecond. It is about that of
-/// a gigabit network.
-const FETCH_BYTES_PER_US: u64 = 100;
-
 /// The components of the estimated time until a pod runs on a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadyEstimate {
@@ -94,25 +101,30 @@ pub struct ReadyEstimate {
     pub start_us: u64,
     /// The time to start the sandboxes that are ahead of it on the node.
     pub queue_us: u64,
-    /// The time to pull the missing images.
+    /// The time to pull the missing images and snapshots, after the pulls that are ahead of them.
     pub fetch_us: u64,
 }
 
 impl ReadyEstimate {
-    /// Estimates the times on a node that lacks `missing_bytes` of the pod's images.
+    /// Estimates the times on a node that must pull `pull_bytes` before it has the pod's images.
     pub(super) fn new(
         pod: &PodSpec,
         candidate: &Candidate<'_>,
         provider: &Provider,
-        missing_bytes: u64,
+        pull_bytes: u64,
     ) -> Self {
         let measured = u64::from(provider.start_latency_us);
         let start_us = if measured == 0 { default_start_us(pod, provider) } else { measured };
         Self {
             start_us,
             queue_us: start_us.saturating_mul(u64::from(candidate.starting)),
-            fetch_us: missing_bytes / FETCH_BYTES_PER_US,
+            fetch_us: pulls::duration_us(candidate.node, pull_bytes),
         }
+    }
+
+    /// The rounded time without the pull, which is the same for all providers of a node.
+    pub(super) fn provider_us(&self) -> u64 {
+        round_up(self.start_us.saturating_add(self.queue_us))
     }
 
     fn sum_us(&self) -> u64 {
@@ -126,6 +138,10 @@ impl fmt::Display for ReadyEstimate {
         write!(f, "ready in about {} ms: start {}", ms(self.sum_us()), ms(self.start_us))?;
         write!(f, ", queue {}, images {}", ms(self.queue_us), ms(self.fetch_us))
     }
+}
+
+fn round_up(us: u64) -> u64 {
+    us.checked_next_power_of_two().unwrap_or(u64::MAX)
 }
 
 fn utilization(pod: &PodSpec, candidate: &Candidate<'_>) -> u64 {

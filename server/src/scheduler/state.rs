@@ -101,12 +101,17 @@ impl SchedulerState {
         self.budgets = view.list(Kind::PodDisruptionBudget, None).cloned().collect();
     }
 
-    /// Applies events about nodes, pods, claims and namespaces, and requeues the postponed pods.
+    /// Applies events about nodes, pods, claims, snapshots and namespaces, and requeues the postponed
+    /// pods.
     pub fn apply_events(&mut self, events: &[Arc<Event>]) {
         for event in events {
             match event.record.key.kind {
                 Kind::Node => self.apply_node_event(event),
                 Kind::PersistentVolumeClaim => self.apply_claim_event(event),
+                Kind::PodSnapshot => {
+                    let current = (event.kind != EventKind::Deleted).then_some(&*event.record);
+                    self.cluster.set_snapshot(&event.record.key, current);
+                }
                 Kind::Namespace => self.apply_namespace_event(event),
                 _ => self.apply_pod_event(event),
             }

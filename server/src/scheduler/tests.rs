@@ -1,5 +1,7 @@
 //! Table and property tests of placement.
 
+mod locality;
+mod profiles;
 mod scale;
 
 use std::{cell::Cell, sync::Arc};
@@ -46,7 +48,7 @@ pub(crate) fn node(text: &str) -> Arc<Record> {
         artifact_types: vec!["Executable".into()],
         network_modes: vec!["host".into()],
         isolation_levels: vec!["sharedHost".into()],
-        features: vec![Feature::PersistentVolumes.to_string()],
+        features: vec![Feature::PersistentVolumes.to_string(), Feature::Snapshots.to_string()],
         ..Default::default()
     };
     for word in arguments {
@@ -73,6 +75,9 @@ pub(crate) fn node(text: &str) -> Arc<Record> {
                 size: "100Mi".into(),
                 ..Default::default()
             }),
+            ("bandwidth", value) => {
+                metadata.annotations.insert(pulls::BANDWIDTH_ANNOTATION.into(), value.into());
+            }
             ("class", class) => provider.classes = vec![class.into()],
             ("unready", _) => ready = "Unknown",
             ("short", condition) => pressures.push(Condition {
@@ -122,6 +127,7 @@ pub(crate) fn spec(text: &str) -> PodSpec {
         match key {
             "cpu" => requests.cpu = value.into(),
             "memory" => requests.memory = value.into(),
+            "profile" => spec.scheduler_name = value.into(),
             "image" => {
                 spec.containers.push(v1::Container { image: value.into(), ..Default::default() })
             }

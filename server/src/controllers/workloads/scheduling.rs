@@ -66,6 +66,7 @@ struct Watches {
     nodes: Watcher,
     pods: Watcher,
     claims: Watcher,
+    snapshots: Watcher,
     /// Pod affinity terms can select namespaces by label.
     namespaces: Watcher,
     /// Events received between reconciliations.
@@ -92,8 +93,8 @@ impl Scheduling {
             self.watches.get_or_insert_with(|| Watches::start(&self.leader, &self.place_on_create));
         let mut buffered = std::mem::take(&mut watches.buffered);
         let view = self.leader.view();
-        let Watches { nodes, claims, namespaces, pods, .. } = watches;
-        for watcher in [nodes, claims, namespaces, pods] {
+        let Watches { nodes, claims, snapshots, namespaces, pods, .. } = watches;
+        for watcher in [nodes, claims, snapshots, namespaces, pods] {
             // An expired watch reports its error again in `changed`.
             while let Some(events) = watcher.take(&view).ok().filter(|events| !events.is_empty()) {
                 buffered.extend(events);
@@ -208,6 +209,7 @@ impl Watches {
             nodes: leader.watch(Kind::Node, view.revision()),
             pods: leader.watch(Kind::Pod, view.revision()),
             claims: leader.watch(Kind::PersistentVolumeClaim, view.revision()),
+            snapshots: leader.watch(Kind::PodSnapshot, view.revision()),
             namespaces: leader.watch(Kind::Namespace, view.revision()),
             buffered: Vec::new(),
         }
@@ -219,6 +221,7 @@ impl Watches {
             events = self.nodes.next() => events?,
             events = self.pods.next() => events?,
             events = self.claims.next() => events?,
+            events = self.snapshots.next() => events?,
             events = self.namespaces.next() => events?,
         };
         self.buffered.extend(events);

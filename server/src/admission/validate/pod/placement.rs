@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use boss_proto::{
     intent::TaintEffect,
     labels,
+    scheduling::SchedulerProfile,
     v1::{
         self, NodeAffinity, NodeSelectorTerm, PodAffinity, PodAffinityTerm, PodSpec,
         TopologySpreadConstraint,
@@ -19,6 +20,7 @@ pub(in crate::admission::validate) fn check(spec: &PodSpec, report: &mut Report)
         let result = labels::check_key(key).and(labels::check_value(value));
         report.check(format!("spec.nodeSelector[{key:?}]"), result);
     }
+    report.check_value::<SchedulerProfile>("spec.schedulerName", &spec.scheduler_name);
     report.check("spec.region", labels::check_value(&spec.region));
     for (index, toleration) in spec.tolerations.iter().enumerate() {
         check_toleration(index, toleration, report);
