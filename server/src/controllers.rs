@@ -13,7 +13,7 @@ mod node_changes;
 mod round_robin;
 #[cfg(test)]
 pub(crate) mod testing;
-mod workloads;
+pub(crate) mod workloads;
 
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@ pub(super) mod autoscaler;
 pub(super) mod basic_kinds;
 pub(super) mod build;
 pub(super) mod disruption_budget;
+pub(super) mod image_pulls;
 pub(super) mod ingress;
 pub(super) mod limits;
 pub(super) mod network_policy;

@@ -25,6 +25,7 @@ pub(crate) mod scheduling;
 pub(crate) mod service;
 pub(crate) mod stateful_set;
 pub(crate) mod volume_claims;
+pub(crate) mod warm_images;
 
 mod commit;
 mod disruption;
@@ -33,6 +34,7 @@ mod ownership;
 mod pacing;
 mod plan;
 mod pods;
+mod popular_images;
 mod revisions;
 #[cfg(test)]
 mod testing;

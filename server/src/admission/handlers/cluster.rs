@@ -5,7 +5,7 @@ use boss_proto::v1;
 use super::{Handler, Request};
 use crate::admission::{
     Refusal, Report, pod_security, runtime,
-    validate::{basic_kinds, limits, node, quota, runtime_class},
+    validate::{basic_kinds, image_pulls, limits, node, quota, runtime_class},
 };
 
 impl Handler for v1::Namespace {
@@ -15,14 +15,16 @@ impl Handler for v1::Namespace {
 
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         runtime::check_label(request.old(), self, report);
+        image_pulls::check_namespace(request.old(), self, report);
         request.context.check_image_keys(request.old(), self, report);
         request.context.check_encryption_setting(request.key, request.old(), self, report);
     }
 }
 
 impl Handler for v1::Node {
-    fn validate(&self, _request: &Request<'_>, report: &mut Report) {
+    fn validate(&self, request: &Request<'_>, report: &mut Report) {
         node::check(self, report);
+        image_pulls::check_node(request.old(), self, report);
     }
 
     fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {

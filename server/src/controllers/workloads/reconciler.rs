@@ -119,7 +119,7 @@ struct PendingWrite {
 impl<W: Workload> Reconciler<W> {
     /// Creates the reconciler for one leadership term.
     #[must_use]
-    pub(crate) fn new(context: ControllerContext) -> Self {
+    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
         let ControllerContext {
             leader,
             clock,
