@@ -81,6 +81,7 @@ struct ApiState {
 enum Route {
     BoxRun,
     FastPath,
+    FastPathV2,
     E2b,
     /// E2B's requests into a sandbox, which carry a sandbox token.
     E2bSandbox,
@@ -92,6 +93,7 @@ impl Route {
         match first {
             "v1" => Some(Self::BoxRun),
             fastpath::SERVICE => Some(Self::FastPath),
+            fastpath::v2::SERVICE => Some(Self::FastPathV2),
             "sandboxes" | "secrets" | "snapshots" | "templates" | "v2" | "v3" => Some(Self::E2b),
             "health"
             | "files"
@@ -143,6 +145,7 @@ impl Api {
         match route {
             Some(Route::BoxRun) => boxrun::serve(self, request).boxed(),
             Some(Route::FastPath) => fastpath::serve(self, request).boxed(),
+            Some(Route::FastPathV2) => fastpath::v2::serve(self, request).boxed(),
             Some(Route::E2b) => e2b::serve(self, request).boxed(),
             Some(Route::E2bSandbox) => e2b::serve_sandbox(self, request).boxed(),
             None => reject(StatusCode::NOT_FOUND, "unknown API path"),

@@ -4,12 +4,14 @@
 mod messages;
 mod pod;
 pub mod resources;
+pub(super) mod v2;
 mod wire;
 
 use axum::body::Body;
-use boss_client::{Client, Error as ApiError, PatchOptions, Sandbox, sandbox::ClaimOptions};
-use boss_proto::{lifetime, v1};
+use boss_client::{Client, Error as ApiError, PatchOptions, Sandbox};
+use boss_proto::{lifetime, object::Resource, v1};
 use http::{Request, Response};
+use serde_json::Value;
 use tonic::Code;
 
 pub(crate) use self::pod::AGENT_POOL;
@@ -100,6 +102,10 @@ impl Sandboxes {
         Self { client: caller.client, namespace }
     }
 
+    fn pools(&self) -> boss_client::Api<v1::SandboxPool> {
+        self.client.api(&*self.namespace)
+    }
+
     /// Creates a sandbox. In both consistency modes, responds when the sandbox is committed and
     /// running.
     async fn create(&self, api: &Api, request: CreateRequest) -> Result<CreateResponse, GrpcError> {
@@ -141,7 +147,7 @@ impl Sandboxes {
         let mut pod = description.pod(api.settings())?;
         let already_exists =
             || GrpcError::new(Code::AlreadyExists, "a sandbox with this name already exists");
-        let pools = self.client.api::<v1::SandboxPool>(&*self.namespace);
+        let pools = self.pools();
         let (existing, pool) =
             tokio::join!(Box::pin(self.find_by_name(name)), Box::pin(pools.get(&description.pool)));
         if !existing?.is_empty() {
@@ -155,10 +161,7 @@ impl Sandboxes {
             let new = Box::pin(pods::create(api, &self.client, pod)).await?;
             return Box::pin(self.keep_if_unique(name, new)).await?.ok_or_else(already_exists);
         }
-        let v1::ObjectMeta { mut labels, mut annotations, .. } = pod.metadata.unwrap_or_default();
-        labels.insert(pod::NAME_LABEL.to_owned(), pods::derived_name("", name));
-        annotations.insert(pod::NAME.to_owned(), name.clone());
-        let options = ClaimOptions { labels, annotations, ..ClaimOptions::default() };
+        let options = pod::claim_options(pod);
         let claimed =
             Sandbox::claim(&self.client, &self.namespace, &description.pool, &options).await?;
         let new = PodGuard::new(claimed.sandbox, api.tasks());
@@ -186,14 +189,17 @@ impl Sandboxes {
     async fn update(&self, request: UpdateRequest) -> Result<SandboxInfo, GrpcError> {
         let pod = Box::pin(self.find(&request.sandbox_name)).await?;
         let patch = pod::patch(&pod, request.update, &request.labels)?;
+        Ok(pod::info(&Box::pin(self.patch(pod, &patch)).await?))
+    }
+
+    async fn patch(&self, pod: v1::Pod, patch: &Value) -> Result<v1::Pod, GrpcError> {
         let v1::ObjectMeta { name, uid, .. } = pod.metadata.unwrap_or_default();
         let preconditions = Some(v1::Preconditions { uid: Some(uid), resource_version: None });
         let options = PatchOptions { preconditions, ..PatchOptions::default() };
         let key = self.client.api::<v1::Pod>(&*self.namespace).key(&name);
-        match self.client.patch(&key, &patch, &options).await?.body {
-            Some(v1::object::Body::Pod(pod)) => Ok(pod::info(&pod)),
-            _ => Err(GrpcError::new(Code::Internal, "the server's response contains no pod")),
-        }
+        let patched = self.client.patch(&key, patch, &options).await?;
+        v1::Pod::try_from_object(patched)
+            .map_err(|_| GrpcError::new(Code::Internal, "the server's response contains no pod"))
     }
 
     /// Finds a sandbox by its name or its id.

@@ -155,6 +155,23 @@ async fn check_limits(
     Err(Error::Api(ApiError::Precondition(detail)))
 }
 
+/// Waits until the pod runs, for at most [`START_TIMEOUT`].
+pub(super) async fn wait_started(sandbox: &Sandbox) -> Result<v1::Pod, Error> {
+    tokio::time::timeout(START_TIMEOUT, Box::pin(sandbox.wait_started())).await.map_err(|_| {
+        Error::TimedOut(format!("the sandbox did not start within {} s", START_TIMEOUT.as_secs()))
+    })?
+}
+
+/// Waits until the pod runs. On failure the pod is removed first, so that its name is free when the
+/// client gets the error.
+pub(super) async fn wait_started_or_remove(sandbox: &Sandbox) -> Result<v1::Pod, Error> {
+    let started = wait_started(sandbox).await;
+    if started.is_err() {
+        let _ = sandbox.remove(Some(0)).await;
+    }
+    started
+}
+
 /// A guard that deletes a pod on drop, unless it is kept.
 pub(super) struct PodGuard {
     pub(super) sandbox: Sandbox,
@@ -166,22 +183,9 @@ impl PodGuard {
         Self { sandbox, tasks: Some(tasks.clone()) }
     }
 
-    /// Waits until the pod runs. On failure the pod is removed first, so that its name is free when
-    /// the client gets the error.
+    /// See [`wait_started_or_remove`].
     pub(super) async fn wait_started(&self) -> Result<v1::Pod, Error> {
-        let started =
-            tokio::time::timeout(START_TIMEOUT, Box::pin(self.sandbox.wait_started())).await;
-        let timed_out = |_| {
-            Error::TimedOut(format!(
-                "the sandbox did not start within {} s",
-                START_TIMEOUT.as_secs()
-            ))
-        };
-        let started = started.map_err(timed_out).and_then(|started| started);
-        if started.is_err() {
-            let _ = self.sandbox.remove(Some(0)).await;
-        }
-        started
+        wait_started_or_remove(&self.sandbox).await
     }
 
     pub(super) fn keep(mut self) -> Sandbox {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use boss_client::sandbox::ClaimOptions;
 use boss_proto::{
     intent::{NetworkMode, PodPhase, Reason, RunState},
     lifetime::{self, InfrastructureFailure},
@@ -23,6 +24,8 @@ use crate::compat::{
 pub(super) const NAME_LABEL: &str = "boss.dev/fastpath-name";
 /// The annotation with the sandbox's name, on a pod from a pool.
 pub(super) const NAME: &str = "boss.dev/fastpath-name";
+/// The label by which users select a sandbox's pod. It is omitted if the name is not a label value.
+const SANDBOX_LABEL: &str = "boss.dev/fastpath-sandbox";
 /// The annotation of a SandboxPool that was converted from a fast-sandbox pool.
 pub(crate) const AGENT_POOL: &str = "boss.dev/fastpath-agents";
 const POOL: &str = "boss.dev/fastpath-pool";
@@ -75,6 +78,9 @@ impl Description {
         let mut pod = pods::new(settings, &params);
         let metadata = pod.metadata.get_or_insert_default();
         metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
+        if !name.is_empty() && boss_proto::labels::check_value(name).is_ok() {
+            metadata.labels.insert(SANDBOX_LABEL.to_owned(), name.to_owned());
+        }
         let ports = self.ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let entries = [(POOL, self.pool.clone()), (PORTS, ports)].into_iter();
         let entries = entries.filter(|(_, value)| !value.is_empty());
@@ -100,10 +106,6 @@ impl Description {
             return false;
         };
         let has_same_env_shape = warm.env_from.is_empty() && warm.env.len() == desired.env.len();
-        // Arguments follow the image's entrypoint unless there is a command.
-        let command_line = |container: &v1::Container| {
-            (container.command.is_empty(), [&container.command[..], &container.args[..]].concat())
-        };
         let has_address = pool_spec
             .network
             .as_ref()
@@ -117,6 +119,19 @@ impl Description {
     }
 }
 
+/// Returns whether the container runs its image's entrypoint, and the words that follow.
+pub(super) fn command_line(container: &v1::Container) -> (bool, Vec<String>) {
+    (container.command.is_empty(), [&container.command[..], &container.args[..]].concat())
+}
+
+/// Returns the options of a claim that takes the place of creating this pod.
+pub(super) fn claim_options(pod: v1::Pod) -> ClaimOptions {
+    let v1::ObjectMeta { name, mut labels, mut annotations, .. } = pod.metadata.unwrap_or_default();
+    labels.insert(NAME_LABEL.to_owned(), pods::derived_name("", &name));
+    annotations.insert(NAME.to_owned(), name);
+    ClaimOptions { labels, annotations, ..ClaimOptions::default() }
+}
+
 /// Restricts the pod to the nodes of a converted pool's agents.
 pub(super) fn restrict_to_pool_nodes(pod: &mut v1::Pod, pool: &v1::SandboxPool) {
     let template = pool.spec.as_ref().and_then(|spec| spec.template.as_ref()?.spec.as_ref());
@@ -128,7 +143,7 @@ pub(super) fn restrict_to_pool_nodes(pod: &mut v1::Pod, pool: &v1::SandboxPool) 
     }
 }
 
-fn annotation<'a>(pod: &'a v1::Pod, key: &str) -> Option<&'a str> {
+pub(super) fn annotation<'a>(pod: &'a v1::Pod, key: &str) -> Option<&'a str> {
     pod.metadata.as_ref()?.annotations.get(key).map(String::as_str)
 }
 
@@ -165,7 +180,7 @@ pub(super) fn info(pod: &v1::Pod) -> SandboxInfo {
     }
 }
 
-fn phase(pod: &v1::Pod) -> &'static str {
+pub(super) fn phase(pod: &v1::Pod) -> &'static str {
     let Some(spec) = &pod.spec else { return "Pending" };
     let is_reset = spec.recovery.as_ref().is_some_and(|recovery| recovery.reset);
     let lacks_image = pod

@@ -79,7 +79,7 @@ fn code_of(error: &ApiError) -> Code {
     match error {
         ApiError::NotFound(_) => Code::NotFound,
         ApiError::AlreadyExists(_) => Code::AlreadyExists,
-        ApiError::Conflict { .. } => Code::Aborted,
+        ApiError::Conflict { .. } | ApiError::Expired { .. } => Code::Aborted,
         ApiError::Invalid { .. } => Code::InvalidArgument,
         ApiError::Precondition(_) => Code::FailedPrecondition,
         ApiError::Forbidden(_) => Code::PermissionDenied,
