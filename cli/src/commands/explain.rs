@@ -10,7 +10,7 @@ use boss_proto::{
     schema::{self, Field, Message, Shape, Type},
 };
 
-use super::target;
+use super::{sandbox_classes, target};
 use crate::{
     args,
     failure::{Exit, Failure},
@@ -44,9 +44,16 @@ pub(super) fn print_kinds() -> Exit {
 fn explain(path: &str, is_recursive: bool) -> Result<String, Failure> {
     let action = || format!("cannot explain {path:?}");
     let mut names = path.split('.');
-    let kind = target::parse_kind(names.next().unwrap_or_default())?;
-    let mut message = schema::of_kind(kind)
-        .ok_or_else(|| Failure::new(Exit::Failed, action(), "the kind has no schema"))?;
+    let first = names.next().unwrap_or_default();
+    let is_class = sandbox_classes::is_resource_name(first);
+    let (kind, root) = if is_class {
+        ("SandboxClass".to_owned(), schema::message("SandboxClassStatus"))
+    } else {
+        let kind = target::parse_kind(first)?;
+        (kind.to_string(), schema::of_kind(kind))
+    };
+    let mut message =
+        root.ok_or_else(|| Failure::new(Exit::Failed, action(), "the kind has no schema"))?;
     let mut field: Option<&Field> = None;
     for name in names {
         let nested = match field {
@@ -83,6 +90,9 @@ fn explain(path: &str, is_recursive: bool) -> Result<String, Failure> {
     };
     if !comment.is_empty() {
         write_line(&mut text, &format!("DESCRIPTION: {comment}"));
+    }
+    if is_class && field.is_none() {
+        text.push_str(&sandbox_classes::description());
     }
     if let Some(nested) = nested {
         text.push_str("\nFIELDS:\n");
@@ -168,6 +178,17 @@ mod tests {
         assert!(seconds.contains("<integer>") && seconds.contains("SIGTERM"), "{seconds}");
         let tree = explain("deployment", true).unwrap();
         assert!(tree.contains("\n          image <string>"), "{tree}");
+    }
+
+    #[test]
+    fn sandbox_classes_are_explained_although_they_are_not_a_kind() {
+        let text = explain("sandboxclass", false).unwrap();
+        for expected in ["KIND:        SandboxClass", "microvm", "kernelIsolated", "  provider <"] {
+            assert!(text.contains(expected), "{text}");
+        }
+        let field = explain("SandboxClasses.unavailable.count", false).unwrap();
+        assert!(field.contains("count <integer>") && !field.contains("microvm"), "{field}");
+        assert!(explain("sandboxclass.spec", false).is_err());
     }
 
     #[test]

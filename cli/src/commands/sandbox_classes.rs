@@ -1,6 +1,6 @@
 //! `bossctl get sandboxclasses`: where each class can run now. It is a computed view, not a kind.
 
-use boss_proto::{manifest, v1::SandboxClassStatus};
+use boss_proto::{defaults, intent::SandboxClass, manifest, v1::SandboxClassStatus};
 
 use crate::{
     args,
@@ -16,8 +16,31 @@ const HEADERS: [&str; 8] =
 
 /// Returns whether the command line requests sandbox classes.
 pub(super) fn is_requested(args: &args::Get) -> bool {
-    let word = args.references.first().map(|word| word.to_ascii_lowercase());
-    matches!(word.as_deref(), Some("sandboxclasses" | "sandboxclass"))
+    args.references.first().is_some_and(|word| is_resource_name(word))
+}
+
+pub(super) fn is_resource_name(word: &str) -> bool {
+    matches!(&*word.to_ascii_lowercase(), "sandboxclasses" | "sandboxclass")
+}
+
+/// Describes the classes, for `bossctl explain`.
+pub(super) fn description() -> String {
+    let classes = [
+        (SandboxClass::Container, "a container image, on the node's kernel"),
+        (SandboxClass::Microvm, "a container image, with its own kernel"),
+        (SandboxClass::Vm, "a disk image or a container image"),
+        (SandboxClass::Wasm, "a WebAssembly module or component"),
+        (SandboxClass::Process, "a program on the node"),
+        (SandboxClass::Remote, "a container in another cluster"),
+    ];
+    let rows = classes.map(|(class, runs)| {
+        vec![class.to_string(), defaults::isolation_of(class).to_string(), runs.to_owned()]
+    });
+    format!(
+        "DESCRIPTION: The kind of sandbox that a pod selects with spec.sandboxClass. Classes are \
+         built in; `bossctl get sandboxclasses` shows where each can run.\n\n{}",
+        output::plain(&["CLASS", "MINIMUM ISOLATION", "RUNS"], &rows)
+    )
 }
 
 pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Failure> {
