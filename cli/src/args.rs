@@ -14,6 +14,7 @@ mod dev;
 mod edit;
 mod egress;
 pub(crate) mod file;
+pub(crate) mod gc;
 mod help;
 mod image;
 mod label;
@@ -176,6 +177,8 @@ pub enum Command {
     Stats(TopPods),
     /// Remove pods that are not running, with their files
     Rm(RemovePods),
+    /// Remove the pods that stopped or exited some time ago, with their files
+    Gc(gc::Gc),
     /// Show pods in full, as JSON
     Inspect(Inspect),
     /// Create or update objects from manifests

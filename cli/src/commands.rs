@@ -38,6 +38,7 @@ mod exec;
 mod explain;
 mod expose;
 mod file;
+mod gc;
 mod get;
 mod id_prefix;
 mod image;
@@ -144,6 +145,7 @@ fn modifies_objects_incrementally(command: &Command) -> bool {
             | Command::Fork(_)
             | Command::Kill(_)
             | Command::Rm(_)
+            | Command::Gc(_)
             | Command::Cordon(_)
             | Command::Uncordon(_)
             | Command::Taint(_)
@@ -173,6 +175,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Fork(args) => Box::pin(pod_snapshot::fork(&args, &Session::open(global)?)).await,
         Command::Reset(args) => Box::pin(lifetime::reset(&args, &Session::open(global)?)).await,
         Command::Rm(args) => stop::remove(&args, &Session::open(global)?).await,
+        Command::Gc(args) => Box::pin(gc::run(&args, &Session::open(global)?)).await,
         Command::Inspect(args) => get::inspect(&args, &Session::open(global)?).await,
         Command::Apply(args) => apply::run(&args, &Session::open(global)?).await,
         Command::Create(args) => match &args.workload {

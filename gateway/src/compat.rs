@@ -20,7 +20,9 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response, StatusCode, request::Parts};
 use serde_json::json;
 
-pub use self::{credential::Access, e2b::AccessTokens};
+pub use self::{
+    boxrun::IMAGE_ALIASES as BOXRUN_IMAGE_ALIASES, credential::Access, e2b::AccessTokens,
+};
 use crate::origin;
 
 /// The operator's settings for the compatibility APIs.

@@ -34,6 +34,9 @@ pub struct NodeSelection {
 /// The arguments of `bossctl image ls`.
 #[derive(Debug, Args)]
 pub struct ListImages {
+    /// List the short image names that BoxRun's API accepts instead
+    #[arg(long, conflicts_with_all = ["node", "platform"])]
+    pub aliases: bool,
     /// The nodes to query.
     #[command(flatten)]
     pub selection: NodeSelection,

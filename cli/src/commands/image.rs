@@ -33,6 +33,7 @@ const DIGEST_LEN: usize = "sha256:".len() + 12;
 
 pub(super) async fn run(args: args::Image, session: &Session) -> Result<Exit, Failure> {
     match args {
+        args::Image::Ls(args) if args.aliases => Ok(list_aliases(args.output)),
         args::Image::Ls(args) => list(&args, session).await,
         args::Image::Import(args) => import(&args, session).await,
         args::Image::Pull(args) => pull(&args, session).await,
@@ -40,6 +41,22 @@ pub(super) async fn run(args: args::Image, session: &Session) -> Result<Exit, Fa
         args::Image::Prune(args) if args.build_cache => built::prune_cache(session).await,
         args::Image::Prune(args) => prune(&args, session).await,
     }
+}
+
+fn list_aliases(format: ReportFormat) -> Exit {
+    let aliases = boss_gateway::compat::BOXRUN_IMAGE_ALIASES;
+    terminal::print(&match format {
+        ReportFormat::Table => {
+            let rows = aliases.map(|(alias, image)| vec![alias.to_owned(), image.to_owned()]);
+            output::plain(&["ALIAS", "IMAGE"], &rows)
+        }
+        ReportFormat::Json => {
+            let items =
+                aliases.map(|(alias, image)| serde_json::json!({ "alias": alias, "image": image }));
+            format!("{:#}\n", serde_json::json!({ "items": items }))
+        }
+    });
+    Exit::Ok
 }
 
 async fn list(args: &args::ListImages, session: &Session) -> Result<Exit, Failure> {

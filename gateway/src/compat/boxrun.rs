@@ -16,6 +16,7 @@ use http::{Request, Response, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
+pub use self::pod::IMAGE_ALIASES;
 use self::{boxes::Boxes, execs::Execs, problem::Problem};
 use super::{Api, body};
 

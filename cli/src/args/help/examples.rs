@@ -62,6 +62,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("reset", &[("Start over with fresh files, on any node", "agent")]),
     ("kill", &[("Make a server reload its configuration", "-s HUP web")]),
     ("rm", &[("Remove a pod even if it is running", "-f web")]),
+    ("gc", &[("List the pods that ended over a day ago", "--older-than 1d --dry-run")]),
     (
         "ssh",
         &[

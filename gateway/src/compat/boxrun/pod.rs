@@ -25,7 +25,8 @@ const REQUEST_ANNOTATION: &str = "boss.dev/boxrun";
 pub(super) const PREFIX: &str = "box-";
 /// The same grace period as `docker stop`.
 const GRACE_SECONDS: u32 = 10;
-const IMAGES: [(&str, &str); 7] = [
+/// The short image names of BoxRun's API, and the images that they stand for.
+pub const IMAGE_ALIASES: [(&str, &str); 7] = [
     ("default", "ubuntu:24.04"),
     ("ubuntu", "ubuntu:24.04"),
     ("python", "python:3.12-slim"),
@@ -84,7 +85,7 @@ impl CreateRequest {
         digits: &str,
     ) -> Result<v1::Pod, String> {
         self.check()?;
-        if let Some((_, image)) = IMAGES.iter().find(|(short, _)| *short == self.image) {
+        if let Some((_, image)) = IMAGE_ALIASES.iter().find(|(short, _)| *short == self.image) {
             (*image).clone_into(&mut self.image);
         }
         let name = match &self.name {
