@@ -14,10 +14,11 @@ use clap::Args;
     or a public port."
 )]
 pub struct Serve {
-    /// Loopback address and port
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:9090")]
-    pub listen: SocketAddr,
-    /// Also listen on a Unix socket; without a path, where BoxRun's SDK looks for one
+    /// Loopback address and port [default: $BOXRUN_HOST and $BOXRUN_PORT, else 127.0.0.1:9090]
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: Option<SocketAddr>,
+    /// Also listen on a Unix socket; without a path, where BoxRun's SDK looks for one [default:
+    /// $BOXRUN_SOCKET, or boxrun.sock in $BOXRUN_STATE_DIR]
     #[arg(long, value_name = "PATH")]
     pub socket: Option<Option<PathBuf>>,
     /// Unix socket of the Docker Engine API [default: ~/.boss/docker.sock]
@@ -28,9 +29,17 @@ pub struct Serve {
     #[arg(long, value_name = "DIR")]
     pub tls: Option<Option<PathBuf>>,
     /// Sandbox class: container, microvm or vm
-    #[arg(long, default_value = "container", value_parser = Settings::parse_class)]
+    #[arg(long, default_value = "container", value_parser = parse_class)]
     pub class: SandboxClass,
     /// Image of E2B's default templates
     #[arg(long, value_name = "IMAGE", default_value = Settings::E2B_IMAGE)]
     pub e2b_image: String,
+}
+
+/// Parses `--class`. The servers never see an alias that is given here, so they cannot warn about it.
+fn parse_class(text: &str) -> Result<SandboxClass, String> {
+    if let Some(warning) = SandboxClass::alias_warning(text) {
+        crate::terminal::note(&format!("Warning: {warning}"));
+    }
+    Settings::parse_class(text)
 }

@@ -1,5 +1,7 @@
 //! `bossctl serve`: serves the Docker, E2B, BoxRun and fast-sandbox APIs locally until it exits.
 
+mod boxrun_variables;
+
 use std::{
     fs, io,
     net::SocketAddr,
@@ -25,6 +27,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
+use self::boxrun_variables::BoxRunVariables;
 use crate::{
     args::serve::Serve,
     failure::{Exit, Failure},
@@ -37,14 +40,19 @@ const ACTION: &str = "cannot serve";
 const ATTEMPTS_MAX: usize = 16;
 
 pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure> {
-    if !args.listen.ip().is_loopback() {
+    let variables = BoxRunVariables(|name: &str| std::env::var(name).ok());
+    for warning in variables.warnings() {
+        terminal::note(&format!("Warning: {warning}"));
+    }
+    let listen = args.listen.map_or_else(|| variables.address(), Ok)?;
+    if !listen.ip().is_loopback() {
         let failure =
-            Failure::bad_input(ACTION, format!("{} is not a loopback address", args.listen.ip()));
+            Failure::bad_input(ACTION, format!("{} is not a loopback address", listen.ip()));
         return Err(failure.with_hint("other machines use the servers' API port, with a token"));
     }
     session.client.who_am_i().await.map_err(|error| Failure::from_client(ACTION, &error))?;
-    let (listener, address, traffic) = bind(args.listen).await.map_err(|error| {
-        Failure::new(Exit::Failed, ACTION, format!("{} and the next port: {error}", args.listen))
+    let (listener, address, traffic) = bind(listen).await.map_err(|error| {
+        Failure::new(Exit::Failed, ACTION, format!("{listen} and the next port: {error}"))
             .with_hint("choose other ports: --listen 127.0.0.1:PORT")
     })?;
     let traffic_address = SocketAddr::new(address.ip(), address.port() + 1);
@@ -66,9 +74,11 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         tasks: tasks.clone(),
     });
     let apis = Apis { console: super::ui::console(session, &tasks), compat: Some(api.clone()) };
-    let _socket = match args.socket {
-        Some(path) => Some(serve_socket(path, apis.clone(), &tasks).await?),
-        None => None,
+    let _socket = match (args.socket, variables.socket()) {
+        (None, None) => None,
+        (flag, variable) => {
+            Some(serve_socket(flag.flatten().or(variable), apis.clone(), &tasks).await?)
+        }
     };
     let docker_socket = serve_docker(args.docker_socket, args.class, session, &tasks).await?;
     let docker = docker_socket.as_ref().map(docker_variables).unwrap_or_default();
