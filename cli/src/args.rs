@@ -321,7 +321,10 @@ pub enum Command {
     /// Check this machine and the cluster, and show how to fix each finding; exits with 1 on errors
     Doctor(Doctor),
     /// Run a development cluster on this machine
-    #[command(subcommand)]
+    #[command(
+        subcommand,
+        after_help = "With BOSS_AUTO_START=1, commands such as run, ps and serve start this cluster on demand."
+    )]
     Dev(Dev),
     /// Show the documentation of a kind or a field
     Explain(Explain),

@@ -98,6 +98,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if !cli.command.is_read_only() {
         session::reject_blank_namespace(&cli.global)?;
     }
+    dev::auto_start::run(&cli)?;
     if cli.command.stays_attached()
         || matches!(
             cli.command,

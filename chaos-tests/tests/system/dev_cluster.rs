@@ -1,6 +1,7 @@
 //! Tests the local cluster of `bossctl dev`: starting it, running a pod, and shutting it down.
 
 use boss_chaos_tests::{
+    binaries,
     bossctl_run::{Bossctl, RunningCommand},
     cluster::or_fail,
     manifests,
@@ -97,6 +98,27 @@ async fn a_foreground_cluster_restarts_a_killed_server_and_keeps_serving() {
     let exit = or_fail(running.process().wait(std::time::Duration::from_secs(30)).await);
     assert!(matches!(exit, Exit::Code(0 | 130)), "{exit:?}");
     dev.wait_until_stopped().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_commands_start_the_cluster_once_on_demand() {
+    let dev = DevCluster::new(1);
+    let port = dev.base_port().to_string();
+    dev.bossctl().succeed(&dev.args(&["dev", "init", "--servers=1", "--base-port", &port])).await;
+    let variables = vec![("BOSS_AUTO_START", "1".into()), ("BOSS_DEV_DIR", dev.dir().into())];
+    let bossctl = Bossctl::with_config(dev.run_dir.path(), &dev.run_dir.path().join("config"))
+        .with_program(binaries::find("bossctl").unwrap(), variables);
+    assert_ne!(bossctl.run(&["ps", "--context", "production"]).await.code, 0);
+    assert_eq!(dev.server(1), None);
+
+    // The first round has no context yet, and the second finds the cluster stopped.
+    for _ in 0..2 {
+        let get = ["get", "nodes", "-o", "name"];
+        let (first, second) = tokio::join!(bossctl.succeed(&get), bossctl.succeed(&get));
+        assert_eq!([first, second], ["nodes/node-1\n"; 2]);
+        bossctl.succeed(&["dev", "down"]).await;
+        dev.wait_until_stopped().await;
+    }
 }
 
 /// Waits until the cluster is ready and `dev up` is only supervising it.

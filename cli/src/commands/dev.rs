@@ -15,6 +15,7 @@ use crate::{
     terminal,
 };
 
+pub(super) mod auto_start;
 mod example;
 mod listeners;
 mod ready;
