@@ -1,6 +1,9 @@
 //! Tests images on a cluster: private images from a real registry, garbage collection, and the
 //! status of containers that cannot start.
 
+mod fixture;
+mod image_cache;
+mod image_volumes;
 mod signatures;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};

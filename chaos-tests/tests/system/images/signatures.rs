@@ -115,6 +115,19 @@ async fn only_images_that_a_key_of_the_namespace_has_signed_run() {
     test.assert_runs("classic", &classic).await;
     test.assert_runs("bundle", &bundle).await;
     test.assert_waits("cached", &unsigned, "has no signature").await;
+    for (name, volume) in [("signed-volume", &classic), ("unsigned-volume", &unsigned)] {
+        let manifest = super::fixture::pod_with_volume(name, volume, "IfNotPresent", "")
+            .replace("localhost/shell", &bundle);
+        assert_eq!(test.bossctl.run_with_input(&["apply", "-f", "-"], &manifest).await.code, 0);
+    }
+    test.cluster.wait_for_phase("signed-volume", "Running").await;
+    wait_for_waiting_reason(
+        &test.cluster,
+        "unsigned-volume",
+        "ImagePullBackOff",
+        "has no signature",
+    )
+    .await;
     test.succeed("fork bundle").await;
     test.refuse("fork earlier", REQUIRED).await;
 
