@@ -29,3 +29,7 @@ spec:
         object.spec.containers.all(c, !has(c.image) ||
         params.exists(name, c.image.startsWith(params[name])))
       message: images come from the registries that the config map default/registries names
+    - expression: >-
+        !has(object.spec.volumes) || object.spec.volumes.all(v, !has(v.image) ||
+        params.exists(name, v.image.reference.startsWith(params[name])))
+      message: image volumes come from the same registries
