@@ -160,6 +160,9 @@ pub struct ContainerSettings {
     /// Give the container all privileges of root on the node, if the namespace allows it
     #[arg(long)]
     pub privileged: bool,
+    /// Run in a user namespace, in which root is an unprivileged user of the node
+    #[arg(long)]
+    pub isolate_user: bool,
     /// Add a Linux capability: NET_ADMIN, or ALL
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub cap_add: Vec<String>,

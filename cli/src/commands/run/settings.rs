@@ -12,6 +12,7 @@ use crate::{args::ContainerSettings, failure::Failure};
 /// Applies the settings to a single-container pod.
 pub(super) fn apply(settings: &ContainerSettings, spec: &mut PodSpec) -> Result<(), Failure> {
     spec.hostname = settings.hostname.clone().unwrap_or_default();
+    spec.host_users = settings.isolate_user.then_some(false);
     spec.host_aliases =
         settings.add_host.iter().map(|entry| host(entry)).collect::<Result<_, _>>()?;
     if !settings.group_add.is_empty() {
