@@ -9,6 +9,7 @@ pub mod engine;
 mod freezes;
 pub mod identity;
 pub mod intent;
+mod metrics;
 pub(crate) mod network;
 mod objects;
 mod probes;
@@ -21,7 +22,6 @@ mod shutdown;
 pub mod snapshots;
 pub mod status;
 pub mod streams;
-mod usage_recorder;
 pub mod volumes;
 
 use std::{
@@ -121,6 +121,9 @@ pub enum Error {
     /// The pod networks that a previous agent left cannot be used.
     #[error("cannot set up pod networking: {0}")]
     Networks(std::io::Error),
+    /// The metrics endpoint cannot be started.
+    #[error("cannot serve metrics: {0}; check metrics.listen")]
+    Metrics(std::io::Error),
     /// A provider has failed permanently.
     #[error("{0}")]
     Broken(runtime::Error),
@@ -200,6 +203,8 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     let capacity = host::capacity(&start.config.state_dir, &cgroup_limits);
     let allocatable =
         Amounts::try_from(&host::allocatable(&capacity, &settings.cgroups)).unwrap_or_default();
+    let capacity = Amounts::try_from(&capacity).unwrap_or_default();
+    metrics::start(&start, &index, &networks, capacity, &tasks).await.map_err(Error::Metrics)?;
     let pod_volumes = PodVolumes::start(volumes::Settings {
         client: client.clone(),
         accounts: accounts.clone(),
@@ -498,7 +503,6 @@ fn start_registration_and_session(
         let node_uid = registration.register().await?;
         let _ = claimed.send(());
         let boot_id = proc_stat::boot_id();
-        let recording = Box::pin(usage_recorder::run(index.clone(), clock.clone()));
         let sessions = Sessions {
             client,
             node,
@@ -516,7 +520,6 @@ fn start_registration_and_session(
         tokio::select! {
             replaced = registration.maintain() => Err(replaced),
             () = sessions.run() => Ok(()),
-            () = recording => Ok(()),
         }
     };
     let (replaced_sender, replaced) = oneshot::channel();

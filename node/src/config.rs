@@ -4,6 +4,7 @@ mod devices;
 mod external;
 mod images;
 pub mod keys;
+mod metrics;
 mod network;
 mod providers;
 mod remote;
@@ -31,6 +32,7 @@ use crate::artifacts;
 
 pub use self::devices::Devices;
 pub use self::external::{Docker, OciRuntime};
+pub use self::metrics::Metrics;
 pub use self::providers::Providers;
 pub use self::remote::Remote;
 pub use self::vm::Vm;
@@ -90,6 +92,8 @@ pub struct Config {
     pub images: artifacts::Options,
     /// The settings of pod networks.
     pub network: crate::network::Options,
+    /// The Prometheus endpoint, if it is enabled.
+    pub metrics: Option<Metrics>,
     /// How long the files of deleted claims stay in the trash.
     pub trash_retention: Duration,
     /// Bytes of memory that pods may not use. If unset, it depends on the machine's size.
@@ -162,6 +166,7 @@ fn read(
     let devices = devices::read(&mut root, base_dir, problems);
     let images = images::read(&mut root, base_dir, problems);
     let network = network::read(&mut root, problems);
+    let metrics = metrics::read(&mut root, base_dir, problems);
     let trash_retention = volumes::read(&mut root, problems);
     let log_format = read_log_format(&mut root, args.log_format.as_deref(), problems);
     let tracing = boss_trace::Config::for_agent(&mut root, base_dir, problems);
@@ -177,6 +182,7 @@ fn read(
         providers,
         images,
         network,
+        metrics,
         trash_retention,
         reserved_memory,
         stop_sandboxes_on_exit,

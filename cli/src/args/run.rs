@@ -271,12 +271,16 @@ pub struct Kill {
 /// The subcommands of `bossctl top`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Top {
-    /// Show CPU and memory usage of pods
+    /// Show CPU, memory and I/O usage of pods
     #[command(alias = "pod")]
     Pods(TopPods),
-    /// Show CPU and memory usage of nodes, including everything that runs on them
+    /// Show CPU, memory and I/O usage of nodes, including everything that runs on them
     #[command(alias = "node")]
-    Nodes,
+    Nodes {
+        /// Show the recorded samples of this period, at most 1h
+        #[arg(long, value_name = "TIME", value_parser = history_seconds)]
+        since: Option<u32>,
+    },
 }
 
 /// The arguments of `bossctl top pods` and `bossctl stats`.
@@ -288,9 +292,19 @@ pub struct TopPods {
     /// Across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
+    /// Show the named pods' recorded samples of this period, at most 1h
+    #[arg(long, value_name = "TIME", value_parser = history_seconds, requires = "pods", conflicts_with = "all_namespaces")]
+    pub since: Option<u32>,
     /// Accepted as in Docker; there is always only one measurement
     #[arg(long, hide = true)]
     pub no_stream: bool,
+}
+
+fn history_seconds(text: &str) -> Result<u32, String> {
+    match humantime::parse_duration(text).map_err(|error| error.to_string())?.as_secs() {
+        seconds @ 1..=3_600 => Ok(seconds as u32),
+        _ => Err("nodes keep one hour of samples: use a time from 1s to 1h".to_owned()),
+    }
 }
 
 /// The arguments of `bossctl start`.

@@ -1,6 +1,9 @@
-//! `bossctl top`: shows the current resource usage of pods and nodes, as measured by the nodes.
+//! `bossctl top`: shows the current or recorded resource usage of pods and nodes, as measured by the nodes.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use boss_client::{Error, Query};
 use boss_proto::{
@@ -21,11 +24,12 @@ use crate::{
 };
 
 const MEBIBYTE: u64 = 1024 * 1024;
+const IO_HEADERS: [&str; 4] = ["DISK-READ", "DISK-WRITE", "NET-IN", "NET-OUT"];
 
 pub(super) async fn run(args: &args::Top, session: &Session) -> Result<Exit, Failure> {
     match args {
         args::Top::Pods(args) => pods(args, session).await,
-        args::Top::Nodes => nodes(session).await,
+        args::Top::Nodes { since } => nodes(*since, session).await,
     }
 }
 
@@ -40,12 +44,19 @@ pub(super) async fn pods(args: &args::TopPods, session: &Session) -> Result<Exit
             pod.map_err(|error| Failure::from_client(format!("cannot get pods/{name}"), &error))?,
         );
     }
+    if let Some(history_seconds) = args.since {
+        let requests = pods.iter().filter_map(|pod| history_request(pod_of(pod)?, history_seconds));
+        let (responses, exit) = query_usage(requests.collect(), session).await;
+        let pods = responses.into_iter().flat_map(|(_, usage)| usage.pods);
+        print_history(pods.map(|pod| (pod.name, pod.history)), &pod_headers(), pod_row);
+        return Ok(exit);
+    }
     let nodes: BTreeSet<String> = pods
         .iter()
         .filter_map(|pod| Some(pod_of(pod)?.spec.as_ref()?.node_name.clone()))
         .filter(|node| !node.is_empty())
         .collect();
-    let (responses, exit) = query_usage(nodes, namespace, session).await;
+    let (responses, exit) = query_usage(node_requests(nodes, namespace, 0), session).await;
     let mut used: Vec<v1::PodUsage> =
         responses.into_iter().flat_map(|(_, usage)| usage.pods).collect();
     used.retain(|pod| args.pods.is_empty() || args.pods.contains(&pod.name));
@@ -53,11 +64,11 @@ pub(super) async fn pods(args: &args::TopPods, session: &Session) -> Result<Exit
         let cpu = |pod: &v1::PodUsage| pod.usage.as_ref().map_or(0, |usage| usage.cpu_millis);
         cpu(right).cmp(&cpu(left)).then_with(|| left.name.cmp(&right.name))
     });
-    let mut headers = vec!["NAME", "CPU", "MEMORY"];
+    let mut headers = pod_headers();
     let mut rows: Vec<Vec<String>> = Vec::with_capacity(used.len());
     for pod in used {
         let usage = pod.usage.unwrap_or_default();
-        let mut row = vec![pod.name, cpu(usage.cpu_millis), memory(usage.memory_bytes)];
+        let mut row = pod_row(&pod.name, &usage);
         if all_namespaces {
             row.insert(0, pod.namespace);
         }
@@ -70,7 +81,7 @@ pub(super) async fn pods(args: &args::TopPods, session: &Session) -> Result<Exit
     Ok(exit)
 }
 
-async fn nodes(session: &Session) -> Result<Exit, Failure> {
+async fn nodes(since: Option<u32>, session: &Session) -> Result<Exit, Failure> {
     let nodes = list(&Query::all(Kind::Node), session).await?;
     let allocatable_of = |name: &str| {
         let node = nodes.iter().find_map(|node| match &node.body {
@@ -81,23 +92,84 @@ async fn nodes(session: &Session) -> Result<Exit, Failure> {
         resources.and_then(|quantities| Amounts::try_from(quantities).ok()).unwrap_or_default()
     };
     let names = nodes.iter().filter_map(|node| Some(node.metadata()?.name.clone())).collect();
-    let (responses, exit) = query_usage(names, "", session).await;
-    let rows: Vec<Vec<String>> = responses
-        .into_iter()
-        .map(|(name, usage)| {
-            let used = usage.node.unwrap_or_default();
-            let allocatable = allocatable_of(&name);
-            vec![
-                name,
-                cpu(used.cpu_millis),
-                percent(used.cpu_millis.into(), allocatable.cpu.0),
-                memory(used.memory_bytes),
-                percent(used.memory_bytes, allocatable.memory.0),
-            ]
-        })
-        .collect();
-    terminal::print(&output::plain(&["NAME", "CPU", "CPU%", "MEMORY", "MEMORY%"], &rows));
+    let (responses, exit) =
+        query_usage(node_requests(names, "", since.unwrap_or(0)), session).await;
+    let mut headers = vec!["NAME", "CPU", "CPU%", "MEMORY", "MEMORY%"];
+    headers.extend(IO_HEADERS);
+    let row = |name: &str, used: &v1::Usage| {
+        let allocatable = allocatable_of(name);
+        let mut row = vec![
+            name.to_owned(),
+            cpu(used.cpu_millis),
+            percent(used.cpu_millis.into(), allocatable.cpu.0),
+            memory(used.memory_bytes),
+            percent(used.memory_bytes, allocatable.memory.0),
+        ];
+        row.extend(io_cells(used));
+        row
+    };
+    if since.is_some() {
+        let histories = responses.into_iter().map(|(name, usage)| (name, usage.node_history));
+        print_history(histories, &headers, row);
+    } else {
+        let rows: Vec<Vec<String>> = responses
+            .iter()
+            .map(|(name, usage)| row(name, &usage.node.unwrap_or_default()))
+            .collect();
+        terminal::print(&output::plain(&headers, &rows));
+    }
     Ok(exit)
+}
+
+/// Prints one row for each sample, with its time first.
+fn print_history(
+    histories: impl Iterator<Item = (String, Vec<v1::UsageSample>)>,
+    headers: &[&str],
+    row: impl Fn(&str, &v1::Usage) -> Vec<String>,
+) {
+    let mut rows: Vec<Vec<String>> = Vec::new();
+    for (name, samples) in histories {
+        for sample in samples {
+            // The formatter fails for years after 9999.
+            let time = UNIX_EPOCH + Duration::from_secs(sample.unix_seconds.min(u32::MAX.into()));
+            let mut cells = vec![humantime::format_rfc3339_seconds(time).to_string()];
+            cells.extend(row(&name, &sample.usage.unwrap_or_default()));
+            rows.push(cells);
+        }
+    }
+    if rows.is_empty() {
+        terminal::note("no samples in this period: the first is recorded within 10s of a start");
+    }
+    let mut headers = headers.to_vec();
+    headers.insert(0, "TIME");
+    terminal::print(&output::plain(&headers, &rows));
+}
+
+/// Returns `None` for a pod that is not scheduled.
+fn history_request(pod: &v1::Pod, history_seconds: u32) -> Option<v1::UsageRequest> {
+    let metadata = pod.metadata.as_ref()?;
+    let spec = pod.spec.as_ref().filter(|spec| !spec.node_name.is_empty())?;
+    Some(v1::UsageRequest {
+        node_name: spec.node_name.clone(),
+        namespace: metadata.namespace.clone(),
+        pod_uid: metadata.uid.clone(),
+        history_seconds,
+        ..v1::UsageRequest::default()
+    })
+}
+
+fn node_requests(
+    nodes: BTreeSet<String>,
+    namespace: &str,
+    history_seconds: u32,
+) -> Vec<v1::UsageRequest> {
+    let request = |node_name| v1::UsageRequest {
+        node_name,
+        namespace: namespace.to_owned(),
+        history_seconds,
+        ..v1::UsageRequest::default()
+    };
+    nodes.into_iter().map(request).collect()
 }
 
 async fn list(query: &Query, session: &Session) -> Result<Vec<v1::Object>, Failure> {
@@ -110,18 +182,11 @@ async fn list(query: &Query, session: &Session) -> Result<Vec<v1::Object>, Failu
 /// Queries all nodes concurrently, because each measurement takes a second. Nodes that fail are
 /// reported and set the exit code.
 async fn query_usage(
-    nodes: BTreeSet<String>,
-    namespace: &str,
+    requests: Vec<v1::UsageRequest>,
     session: &Session,
 ) -> (Vec<(String, v1::UsageResponse)>, Exit) {
-    let requests = nodes.into_iter().map(async |node_name| {
-        let request = v1::UsageRequest {
-            node_name: node_name.clone(),
-            namespace: namespace.to_owned(),
-            window_seconds_max: 0,
-            ..v1::UsageRequest::default()
-        };
-        (node_name, session.client.usage(request).await)
+    let requests = requests.into_iter().map(async |request: v1::UsageRequest| {
+        (request.node_name.clone(), session.client.usage(request).await)
     });
     let mut responses = Vec::new();
     let mut exit = Exit::Ok;
@@ -136,6 +201,34 @@ async fn query_usage(
         }
     }
     (responses, exit)
+}
+
+fn pod_headers() -> Vec<&'static str> {
+    ["NAME", "CPU", "MEMORY", "THROTTLED"].into_iter().chain(IO_HEADERS).collect()
+}
+
+fn pod_row(name: &str, usage: &v1::Usage) -> Vec<String> {
+    let throttled = format!("{}%", usage.cpu_throttled_percent);
+    let cells = [name.to_owned(), cpu(usage.cpu_millis), memory(usage.memory_bytes), throttled];
+    cells.into_iter().chain(io_cells(usage)).collect()
+}
+
+fn io_cells(usage: &v1::Usage) -> [String; 4] {
+    [
+        usage.disk_read_bytes_per_second,
+        usage.disk_write_bytes_per_second,
+        usage.network_receive_bytes_per_second,
+        usage.network_transmit_bytes_per_second,
+    ]
+    .map(throughput)
+}
+
+fn throughput(bytes_per_second: u64) -> String {
+    if bytes_per_second < 10 * MEBIBYTE {
+        format!("{}Ki/s", bytes_per_second.div_ceil(1024))
+    } else {
+        format!("{}/s", memory(bytes_per_second))
+    }
 }
 
 fn cpu(millis: u32) -> String {

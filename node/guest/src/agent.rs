@@ -295,6 +295,7 @@ impl Backend for Call {
             Some(Usage {
                 cpu_micros: counter(&format!("{CGROUP}/cpu.stat"), "usage_usec")?,
                 memory_bytes: current.trim().parse::<u64>().ok()?.saturating_sub(reclaimable),
+                totals: None,
             })
         };
         read().ok_or_else(|| Failure::unsupported("usage"))

@@ -267,7 +267,7 @@ pub struct Totals {
 }
 
 /// The resource usage of all processes of a sandbox.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub struct Usage {
     /// CPU time since the start.
     #[prost(uint64, tag = "1")]
@@ -275,6 +275,9 @@ pub struct Usage {
     /// The working set.
     #[prost(uint64, tag = "2")]
     pub memory_bytes: u64,
+    /// An encoded `boss.v1.UsageTotals`, from a sandbox whose I/O the host cannot measure.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub totals: Option<Vec<u8>>,
 }
 
 /// The error of a failed call.

@@ -9,6 +9,8 @@ mod capacity;
 mod disk;
 mod freezer;
 mod parent;
+mod processes;
+mod reader;
 mod unified;
 mod usage;
 
@@ -21,10 +23,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::Limits;
 pub use capacity::CgroupCapacity;
+pub use disk::is_physical_disk;
 pub use freezer::Freezer;
 pub use parent::parent_for_runtime;
+pub use processes::descendants_usage;
+pub use reader::UsageReader;
 pub use unified::SetupError;
-pub use usage::{Usage, usage};
+pub use usage::{MemoryStats, Usage, usage};
 
 /// A cgroup to create and join, with the settings to write first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,7 +222,9 @@ impl Layout {
             let mut group = group(parent, JOIN_V2, Vec::new());
             for controller in controllers {
                 let settings = v2_settings(*controller, limits, disk);
-                if !settings.is_empty() || *controller == Controller::Memory {
+                // I/O accounting alone is not worth the time to join a cgroup.
+                let counts_io = *controller == Controller::Io && !group.controllers.is_empty();
+                if !settings.is_empty() || *controller == Controller::Memory || counts_io {
                     group.controllers.push(controller.as_str().to_owned());
                     group.settings.extend(settings);
                 }
@@ -518,13 +525,15 @@ fn io_limits(limits: &Limits) -> impl Iterator<Item = (&'static str, u64)> {
     bytes.into_iter().chain(operations)
 }
 
-const CPU_PERIOD_US: u64 = 100_000;
+/// The CFS period, in microseconds.
+pub const CPU_PERIOD_US: u64 = 100_000;
 /// Without these settings, a sandbox at its memory limit uses the host's swap and slows down all
 /// others.
 const SWAP_LIMITS: [&str; 2] = ["memory.memsw.limit_in_bytes", "memory.swap.max"];
 
-/// The kernel refuses quotas below a millisecond.
-fn quota_us(millis: u64) -> u64 {
+/// Converts a CPU limit to a CFS quota. The kernel refuses quotas below a millisecond.
+#[must_use]
+pub fn quota_us(millis: u64) -> u64 {
     (millis.saturating_mul(CPU_PERIOD_US) / 1000).max(1_000)
 }
 

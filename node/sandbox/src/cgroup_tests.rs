@@ -68,7 +68,7 @@ fn a_sandbox_without_limits_gets_accounting_cgroups() {
     assert_eq!(dirs(&shared_cpuacct, &Limits::default()), ["/c/s", "/m/s"]);
     assert_eq!(dirs(&shared_cpuacct, &limits()), ["/c/s", "/m/s"]);
     let v2 = Layout { v2: Some(("/u".into(), Controller::ALL.into())), ..Layout::default() };
-    assert_eq!(v2.plan("s", &Limits::default())[0].controllers, ["memory", "cpu"]);
+    assert_eq!(v2.plan("s", &Limits::default())[0].controllers, ["memory", "cpu", "io"]);
 }
 
 #[test]

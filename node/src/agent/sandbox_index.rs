@@ -14,8 +14,8 @@ use super::{
     builds::Masker,
     engine::stopped_files,
     freezes::Freezes,
+    metrics::UsageRecorder,
     sandbox::Sandbox,
-    usage_recorder::UsageRecorder,
 };
 
 /// The number of executions kept per container: the current one, and earlier ones for their logs.
@@ -50,7 +50,7 @@ pub struct PodEntry {
 #[derive(Clone, Default)]
 pub struct SandboxIndex {
     pods: Arc<Mutex<BTreeMap<Uid, watch::Sender<PodEntry>>>>,
-    /// The usage history of the pods that ask for one.
+    /// The recorded usage of the node and its pods.
     pub(crate) usage: UsageRecorder,
     /// Asks the engine for the files of stopped containers.
     pub(crate) file_requests: Arc<OnceLock<mpsc::Sender<stopped_files::Request>>>,
@@ -185,6 +185,23 @@ impl SandboxIndex {
             }
         }
         latest.into_values().collect()
+    }
+
+    /// Like [`Self::latest`], by pod and only for the selected sandboxes.
+    pub(crate) fn latest_by_pod(
+        &self,
+        is_selected: fn(&Sandbox) -> bool,
+    ) -> BTreeMap<Uid, Vec<Sandbox>> {
+        let pods = self.pods.lock().expect("the lock is not poisoned");
+        let of_pod = |(uid, entry): (&Uid, &watch::Sender<PodEntry>)| {
+            let mut latest: Vec<Sandbox> = Vec::new();
+            for sandbox in entry.borrow().attempts.iter().filter(|sandbox| is_selected(sandbox)) {
+                latest.retain(|earlier| earlier.container != sandbox.container);
+                latest.push(sandbox.clone());
+            }
+            (!latest.is_empty()).then(|| (uid.clone(), latest))
+        };
+        pods.iter().filter_map(of_pod).collect()
     }
 
     fn modify_entry(&self, uid: &Uid, modify: impl FnOnce(&mut PodEntry)) {

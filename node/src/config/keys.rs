@@ -137,6 +137,11 @@ pub const KEYS: &[(&str, &str)] = &[
         "volumes.trash_retention",
         "how long the files of deleted claims stay in the trash, and those of pods that a restored cluster does not know on the node, like `12h` or `7d`; default `24h`",
     ),
+    ("metrics.listen", "address for Prometheus metrics, without TLS; default none"),
+    (
+        "metrics.token_file",
+        "file with the bearer token that scrapes must send; required unless the address is loopback",
+    ),
     ("log.format", "`text` (default) or `json`"),
     (
         "tracing.endpoint",
@@ -156,6 +161,7 @@ mod tests {
         include_str!("devices.rs"),
         include_str!("external.rs"),
         include_str!("images.rs"),
+        include_str!("metrics.rs"),
         include_str!("network.rs"),
         include_str!("providers.rs"),
         include_str!("remote.rs"),

@@ -83,7 +83,7 @@ pub trait Guest: Send + Sync + 'static {
     /// copy, in a sandbox that has ended if the provider can reach its files.
     fn files(&self, request: Bytes) -> BoxFuture<'_, Result<Connection, Error>>;
 
-    /// The CPU time and memory of all the sandbox's processes.
+    /// The CPU time, memory, disk I/O and throttling of all the sandbox's processes.
     fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>>;
 }
 

@@ -69,6 +69,7 @@ impl Sampler {
     async fn sample(&self) -> Result<Value> {
         let pod = Box::pin(self.usage()).await?.unwrap_or_default();
         let usage = pod.usage.unwrap_or_default();
+        let totals = pod.totals.unwrap_or_default();
         let total_micros = pod.containers.first().map_or(0, |main| main.cpu_total_micros);
         let window_ms = u64::from(pod.window_millis);
         let window_micros = u64::from(usage.cpu_millis) * window_ms;
@@ -79,6 +80,11 @@ impl Sampler {
                 "cpu_usage": { "total_usage": micros.saturating_mul(1_000) },
                 "system_cpu_usage": (uptime.as_nanos() as u64).wrapping_mul(self.cpus),
                 "online_cpus": self.cpus,
+                "throttling_data": {
+                    "periods": totals.cpu_periods,
+                    "throttled_periods": totals.cpu_throttled_periods,
+                    "throttled_time": totals.cpu_throttled_micros.saturating_mul(1_000),
+                },
             })
         };
         let time = |ago_ms: u64| rfc3339(Some(&lifetime::timestamp(clock.unix_millis() - ago_ms)));
@@ -90,10 +96,35 @@ impl Sampler {
             "cpu_stats": cpu(total_micros, 0),
             "precpu_stats": cpu(total_micros.saturating_sub(window_micros), window_ms),
             "memory_stats": { "usage": usage.memory_bytes, "limit": self.memory_limit, "stats": {} },
-            // Nodes do not measure these.
-            "pids_stats": {}, "blkio_stats": {}, "networks": {},
+            "blkio_stats": block_io(&totals),
+            "networks": networks(&totals),
+            // Nodes do not count processes.
+            "pids_stats": {},
         }))
     }
+}
+
+/// Nodes report the sum of all disks, so there is no device number.
+fn block_io(totals: &v1::UsageTotals) -> Value {
+    let entries = [("read", totals.disk_read_bytes), ("write", totals.disk_write_bytes)]
+        .map(|(op, value)| json!({ "major": 0, "minor": 0, "op": op, "value": value }));
+    json!({ "io_service_bytes_recursive": entries })
+}
+
+fn networks(totals: &v1::UsageTotals) -> Value {
+    let Some((receive, transmit)) = totals.network_receive.zip(totals.network_transmit) else {
+        return json!({});
+    };
+    json!({ "eth0": {
+        "rx_bytes": receive.bytes,
+        "rx_packets": receive.packets,
+        "rx_errors": receive.errors,
+        "rx_dropped": receive.dropped_packets,
+        "tx_bytes": transmit.bytes,
+        "tx_packets": transmit.packets,
+        "tx_errors": transmit.errors,
+        "tx_dropped": transmit.dropped_packets,
+    }})
 }
 
 pub(super) async fn top(

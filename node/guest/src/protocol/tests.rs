@@ -49,7 +49,7 @@ fn every_frame_keeps_its_encoding() {
         (Frame::Killed(9), b"\xf8\x03\x09"),
         (Frame::OutOfMemory(()), b"\x82\x04\x00"),
         (Frame::Totals(Totals { entries: 1, bytes: 2, skipped: 3 }), b"\x8a\x04\x06\x08\x01\x10\x02\x18\x03"),
-        (Frame::Usage(Usage { cpu_micros: 1, memory_bytes: 2 }), b"\x92\x04\x04\x08\x01\x10\x02"),
+        (Frame::Usage(Usage { cpu_micros: 1, memory_bytes: 2, totals: None }), b"\x92\x04\x04\x08\x01\x10\x02"),
         (Frame::MachineDone(machine::Response::default()), b"\x9a\x04\x00"),
     ];
     for (frame, body) in cases {

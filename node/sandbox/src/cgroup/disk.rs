@@ -14,6 +14,13 @@ pub(super) fn device_of(dir: &Path) -> Option<String> {
     whole_disk(&Path::new(SYS_DEV_BLOCK).join(format!("{}:{}", major(device), minor(device))))
 }
 
+/// Returns whether `MAJOR:MINOR` is a whole physical disk. The I/O of partitions, and of loop, RAID
+/// and device-mapper devices, is counted again on such a disk.
+#[must_use]
+pub fn is_physical_disk(number: &str) -> bool {
+    Path::new(SYS_DEV_BLOCK).join(number).join("device").exists()
+}
+
 /// Maps a partition to its disk, because the kernel limits only whole disks.
 fn whole_disk(device: &Path) -> Option<String> {
     let number = if device.join("partition").exists() { "../dev" } else { "dev" };

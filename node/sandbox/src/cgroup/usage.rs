@@ -1,55 +1,107 @@
 //! Reads a sandbox's CPU time and memory from its cgroups, of either version.
 
-use std::{fs, time::Duration};
+use std::{fs::File, io::Read, path::Path, time::Duration};
+
+use boss_proto::v1;
 
 use super::Cgroup;
 
 /// The resource usage of a sandbox.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Usage {
     /// The CPU time since the start, including processes that have exited.
     pub cpu_time: Duration,
     /// The working set, as in Kubernetes: its memory without the inactive file cache.
     pub memory_bytes: u64,
+    /// Other measures of its memory.
+    pub memory: MemoryStats,
+    /// Its I/O and CPU throttling since the start.
+    pub totals: v1::UsageTotals,
+    /// The number of disk reads, which only cgroup v2 counts.
+    pub disk_reads: Option<u64>,
+    /// The number of disk writes, which only cgroup v2 counts.
+    pub disk_writes: Option<u64>,
 }
 
-/// Reads the usage. Returns `None` unless the cgroups exist and account for both CPU and memory.
+/// The memory of a sandbox, by kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemoryStats {
+    /// All memory, including the inactive file cache.
+    pub total_bytes: u64,
+    /// Anonymous memory.
+    pub rss_bytes: u64,
+    /// The file cache.
+    pub cache_bytes: u64,
+}
+
+impl Usage {
+    /// The usage of a sandbox whose file cache and I/O are unknown.
+    #[must_use]
+    pub fn new(cpu_time: Duration, memory_bytes: u64) -> Self {
+        let memory =
+            MemoryStats { total_bytes: memory_bytes, rss_bytes: memory_bytes, cache_bytes: 0 };
+        Self { cpu_time, memory_bytes, memory, ..Self::default() }
+    }
+}
+
+/// Reads only the CPU time and the working set. Returns `None` unless the cgroups exist and account
+/// for both.
 #[must_use]
 pub fn usage(groups: &[Cgroup]) -> Option<Usage> {
-    Some(Usage {
-        cpu_time: groups.iter().find_map(cpu_time)?,
-        memory_bytes: groups.iter().find_map(working_set)?,
-    })
+    Some(Usage::new(groups.iter().find_map(cpu_time)?, groups.iter().find_map(working_set)?))
 }
 
-fn cpu_time(group: &Cgroup) -> Option<Duration> {
+pub(super) fn cpu_time(group: &Cgroup) -> Option<Duration> {
     if group.is_unified() {
-        read_field(group, "cpu.stat", "usage_usec").map(Duration::from_micros)
+        field(&read_text(group.dir.join("cpu.stat"))?, "usage_usec").map(Duration::from_micros)
     } else {
         read_number(group, "cpuacct.usage").map(Duration::from_nanos)
     }
 }
 
 pub(super) fn working_set(group: &Cgroup) -> Option<u64> {
-    let (total, inactive) = if group.is_unified() {
-        ("memory.current", "inactive_file")
+    Some(memory_stats(group, memory_total(group)?)?.0)
+}
+
+pub(super) fn memory_total(group: &Cgroup) -> Option<u64> {
+    read_number(group, if group.is_unified() { "memory.current" } else { "memory.usage_in_bytes" })
+}
+
+/// Returns the working set and the other measures of a cgroup that uses `total_bytes`.
+pub(super) fn memory_stats(group: &Cgroup, total_bytes: u64) -> Option<(u64, MemoryStats)> {
+    let names = if group.is_unified() {
+        ["inactive_file", "anon", "file"]
     } else {
-        ("memory.usage_in_bytes", "total_inactive_file")
+        ["total_inactive_file", "total_rss", "total_cache"]
     };
-    Some(read_number(group, total)?.saturating_sub(read_field(group, "memory.stat", inactive)?))
+    let stat = read_text(group.dir.join("memory.stat"))?;
+    let [inactive, rss, cache] = names.map(|name| field(&stat, name));
+    let stats =
+        MemoryStats { total_bytes, rss_bytes: rss.unwrap_or(0), cache_bytes: cache.unwrap_or(0) };
+    Some((total_bytes.saturating_sub(inactive?), stats))
 }
 
 fn read_number(group: &Cgroup, file: &str) -> Option<u64> {
-    fs::read_to_string(group.dir.join(file)).ok()?.trim().parse().ok()
+    read_text(group.dir.join(file))?.trim().parse().ok()
 }
 
-fn read_field(group: &Cgroup, file: &str, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(group.dir.join(file)).ok()?;
+/// Reads a kernel file. Those report a size of 0, so `fs::read_to_string` would begin with a `stat`
+/// and several tiny reads.
+pub(super) fn read_text(path: impl AsRef<Path>) -> Option<String> {
+    let mut text = String::with_capacity(4096);
+    File::open(path).ok()?.take(u64::MAX).read_to_string(&mut text).ok()?;
+    Some(text)
+}
+
+/// Finds a value in lines of the form `name value`.
+pub(super) fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::cgroup::{JOIN_V1, JOIN_V2};
 
@@ -69,7 +121,7 @@ mod tests {
         let stat = ("memory.stat", "active_file 1\ninactive_file 40\n");
         let unified = group("unified", JOIN_V2, &[cpu, ("memory.current", "100\n"), stat]);
         let pids = group("pids", JOIN_V2, &[cpu]);
-        let expected = Some(Usage { cpu_time: Duration::from_millis(3), memory_bytes: 60 });
+        let expected = Some(Usage::new(Duration::from_millis(3), 60));
         assert_eq!(usage(&[memory.clone(), cpuacct.clone()]), expected);
         assert_eq!(usage(&[unified]), expected);
         assert_eq!(usage(&[memory.clone(), pids.clone()]), expected);

@@ -1,4 +1,4 @@
-//! The usage stream: the CPU and memory of the node and of its containers. CPU is a rate between two samples of a counter.
+//! The usage stream: the current or recorded usage of the node and of its containers.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,11 @@ use tokio::time::Instant;
 
 use super::channels::Output;
 use crate::{
-    agent::{sandbox::Sandbox, sandbox_index::SandboxIndex, usage_recorder},
+    agent::{
+        metrics::{disk, interfaces::Interfaces, machine, rates},
+        sandbox::Sandbox,
+        sandbox_index::SandboxIndex,
+    },
     runtime::guest::Usage,
 };
 
@@ -24,8 +28,6 @@ const WINDOW_MIN: Duration = Duration::from_secs(1);
 const GUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of guests that are queried concurrently.
 const CONCURRENCY: usize = 8;
-/// The unit of the times in /proc.
-const TICK_MILLIS: u64 = 10;
 
 /// One request.
 pub(crate) struct UsageStream {
@@ -72,6 +74,10 @@ impl UsageStream {
     /// Measures the usage and sends the response.
     pub(super) async fn run(self) -> Result<(), Error> {
         let sandboxes = self.index.latest();
+        if self.request.history_seconds > 0 {
+            let _ = self.output.send(&self.recorded(&sandboxes)).await;
+            return Ok(());
+        }
         let containers = self.containers(&sandboxes);
         let mut current = self.sample(&containers).await?;
         let window_max = Duration::from_secs(self.request.window_seconds_max.into());
@@ -85,9 +91,10 @@ impl UsageStream {
         let mut message = response(containers, &baselines, &current);
         if let [pod] = &mut message.pods[..]
             && pod.uid == self.request.pod_uid
+            && !self.request.current_only
         {
-            pod.history = self.index.usage.samples(&pod.uid.as_str().into());
-            (pod.disk_bytes, pod.disk_capacity_bytes) = usage_recorder::disk_usage(selected).await;
+            pod.history = self.index.usage.pod_history(&pod.uid.as_str().into(), u32::MAX);
+            (pod.disk_bytes, pod.disk_capacity_bytes) = disk::measure(selected).await;
         }
         if let Some(node) = &mut message.node {
             // Rounding to whole ticks can slightly exceed the machine's capacity.
@@ -97,6 +104,31 @@ impl UsageStream {
         }
         let _ = self.output.send(&message).await;
         Ok(())
+    }
+
+    /// Returns the history of the requested pod, or of the node.
+    fn recorded(&self, sandboxes: &[Sandbox]) -> v1::UsageResponse {
+        let seconds = self.request.history_seconds;
+        let mut response = v1::UsageResponse::default();
+        if self.request.pod_uid.is_empty() {
+            // The server has authorized access to the node only for a request without a namespace.
+            if self.request.namespace.is_empty() {
+                response.node_history = self.index.usage.node_history(seconds);
+            }
+        } else if let Some(Container { namespace, pod: name, sandbox }) =
+            self.containers(sandboxes).pop()
+        {
+            let history = self.index.usage.pod_history(&sandbox.id.pod_uid(), seconds);
+            let uid = sandbox.id.uid;
+            response.pods.push(v1::PodUsage {
+                namespace,
+                name,
+                uid,
+                history,
+                ..Default::default()
+            });
+        }
+        response
     }
 
     fn containers(&self, sandboxes: &[Sandbox]) -> Vec<Container> {
@@ -118,15 +150,15 @@ impl UsageStream {
 
     /// Takes a sample of each running container and, unless a namespace is given, of the node.
     async fn sample(&self, containers: &[Container]) -> io::Result<Samples> {
-        let requests: Vec<_> =
-            containers.iter().map(|container| sample_sandbox(&container.sandbox)).collect();
+        let interfaces = self.index.usage.interfaces().await;
+        let requests: Vec<_> = containers
+            .iter()
+            .map(|container| sample_sandbox(&container.sandbox, &interfaces))
+            .collect();
         let results: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENCY).collect().await;
         let mut samples: Samples = results.into_iter().flatten().collect();
         if self.request.namespace.is_empty() {
-            let usage = node_usage(
-                &fs::read_to_string("/proc/stat")?,
-                &fs::read_to_string("/proc/meminfo")?,
-            );
+            let (usage, _) = machine::read(&interfaces)?;
             samples.insert(Source::Node, Sample { at: Instant::now(), usage });
         }
         Ok(samples)
@@ -159,25 +191,11 @@ impl UsageHistory {
     }
 }
 
-async fn sample_sandbox(sandbox: &Sandbox) -> Option<(Source, Sample)> {
-    let usage = tokio::time::timeout(GUEST_TIMEOUT, sandbox.guest().usage()).await.ok()?.ok()?;
+async fn sample_sandbox(sandbox: &Sandbox, interfaces: &Interfaces) -> Option<(Source, Sample)> {
+    let mut usage =
+        tokio::time::timeout(GUEST_TIMEOUT, sandbox.guest().usage()).await.ok()?.ok()?;
+    interfaces.fill_pod(sandbox, &mut usage);
     Some((Source::Sandbox(sandbox.id.clone()), Sample { at: Instant::now(), usage }))
-}
-
-/// Returns the usage of the whole machine, from /proc/stat and /proc/meminfo.
-fn node_usage(stat: &str, meminfo: &str) -> Usage {
-    // User, nice, system, idle, iowait, irq, softirq, steal; the time of VMs is part of the first two.
-    let ticks = stat.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1).take(8);
-    let busy = ticks.enumerate().filter(|(index, _)| !matches!(index, 3 | 4));
-    let busy: u64 = busy.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum();
-    let kibibytes = |name: &str| -> u64 {
-        let line = meminfo.lines().find_map(|line| line.strip_prefix(name));
-        line.and_then(|line| line.split_ascii_whitespace().next()?.parse().ok()).unwrap_or_default()
-    };
-    Usage {
-        cpu_time: Duration::from_millis(busy * TICK_MILLIS),
-        memory_bytes: kibibytes("MemTotal:").saturating_sub(kibibytes("MemAvailable:")) * 1024,
-    }
 }
 
 fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1::UsageResponse {
@@ -192,14 +210,17 @@ fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1
         let key = (namespace.clone(), name.clone(), uid.clone());
         let pod =
             pods.entry(key).or_insert(v1::PodUsage { namespace, name, uid, ..Default::default() });
-        let sum = pod.usage.get_or_insert_default();
-        sum.cpu_millis = sum.cpu_millis.saturating_add(used.cpu_millis);
-        sum.memory_bytes = sum.memory_bytes.saturating_add(used.memory_bytes);
+        rates::add(pod.usage.get_or_insert_default(), &used);
+        rates::add_totals(pod.totals.get_or_insert_default(), &after[&source].usage.totals);
         pod.window_millis =
             pod.window_millis.max(u32::try_from(window.as_millis()).unwrap_or(u32::MAX));
         pod.containers.push(v1::ContainerUsage {
             name: container,
-            usage: Some(used),
+            usage: Some(v1::Usage {
+                network_receive_bytes_per_second: 0,
+                network_transmit_bytes_per_second: 0,
+                ..used
+            }),
             cpu_total_micros,
         });
     }
@@ -207,21 +228,10 @@ fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1
     v1::UsageResponse { pods: pods.into_values().collect(), node, ..Default::default() }
 }
 
-/// The usage between two samples, and the time between them. A guest's counter may decrease or be
-/// implausibly large.
+/// The usage between two samples, and the time between them.
 fn rate(before: &Sample, after: &Sample) -> (v1::Usage, Duration) {
     let window = after.at - before.at;
-    let spent = after.usage.cpu_time.saturating_sub(before.usage.cpu_time);
-    let cpu_millis = u32::try_from(spent.as_micros() * 1_000 / window.as_micros().max(1));
-    let memory_bytes = after.usage.memory_bytes;
-    (
-        v1::Usage {
-            cpu_millis: cpu_millis.unwrap_or(u32::MAX),
-            memory_bytes,
-            ..Default::default()
-        },
-        window,
-    )
+    (rates::between(&before.usage, &after.usage, window), window)
 }
 
 #[cfg(test)]
@@ -239,7 +249,7 @@ mod tests {
     /// The CPU time in milliseconds of attempt 1, 2 and so on.
     fn samples(at: Instant, cpu_millis: &[u64]) -> Samples {
         let sample = |(attempt, millis): (u32, &u64)| {
-            let usage = Usage { cpu_time: Duration::from_millis(*millis), memory_bytes: 100 };
+            let usage = Usage::new(Duration::from_millis(*millis), 100);
             (Source::Sandbox(container("", attempt).sandbox.id), Sample { at, usage })
         };
         (1..).zip(cpu_millis).map(sample).collect()
@@ -274,14 +284,5 @@ mod tests {
             baselines.values().map(|sample| sample.at).collect()
         };
         assert_eq!((times(60), times(0)), (vec![start, later], vec![later, later]));
-    }
-
-    #[test]
-    fn node_usage_excludes_idle_time_and_available_memory() {
-        let usage = node_usage(
-            "cpu 50 1 2 150 9 3 4 5 7 7\ncpu0 1\n",
-            "MemTotal: 10 kB\nMemAvailable: 4 kB\n",
-        );
-        assert_eq!(usage, Usage { cpu_time: Duration::from_millis(650), memory_bytes: 6 * 1024 });
     }
 }

@@ -8,11 +8,12 @@ use std::{
 use boss_guest::{
     SOCKET, client,
     process::{self, Caller},
-    protocol::{Exec, Exit, Failure, FailureKind},
+    protocol::{self, Exec, Exit, Failure, FailureKind},
 };
 use boss_sandbox::{control, files};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
+use prost::Message;
 use tokio::{net::UnixStream, sync::mpsc};
 
 use super::{
@@ -57,6 +58,20 @@ impl ProtocolGuest {
             Error::NotRunning => Error::NotStarted,
             other => other,
         })
+    }
+
+    /// Adds disk I/O and throttling, which apply to a VM's processes on the host.
+    async fn complete_usage(&self, reported: protocol::Usage) -> Usage {
+        let usage = Usage::new(Duration::from_micros(reported.cpu_micros), reported.memory_bytes);
+        if let Some(totals) = reported.totals {
+            return Usage {
+                totals: Message::decode(totals.as_slice()).unwrap_or_default(),
+                ..usage
+            };
+        }
+        let Usage { totals, disk_reads, disk_writes, .. } =
+            self.monitor.usage().await.unwrap_or_default();
+        Usage { totals, disk_reads, disk_writes, ..usage }
     }
 
     /// Runs a probe or a hook. No API shows those, so they save the cost of a relay.
@@ -198,10 +213,7 @@ impl Guest for ProtocolGuest {
     fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>> {
         Box::pin(async {
             match with_timeout(client::usage(self.connect().await?)).await {
-                Ok(usage) => Ok(Usage {
-                    cpu_time: Duration::from_micros(usage.cpu_micros),
-                    memory_bytes: usage.memory_bytes,
-                }),
+                Ok(reported) => Ok(self.complete_usage(reported).await),
                 Err(failure) if failure.kind() == FailureKind::Unsupported => {
                     self.monitor.usage().await
                 }

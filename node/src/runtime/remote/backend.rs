@@ -146,16 +146,20 @@ impl Backend for RemoteBackend {
             node_name: pod.spec.unwrap_or_default().node_name,
             namespace: key.namespace.clone(),
             window_seconds_max: u32::try_from(USAGE_WINDOW.as_secs()).unwrap_or(u32::MAX),
+            pod_uid: pod.metadata.unwrap_or_default().uid,
+            current_only: true,
             ..v1::UsageRequest::default()
         };
         let response =
             self.client.usage(request).await.map_err(|error| to_failure(error.into()))?;
-        let matching = response.pods.into_iter().filter(|pod| pod.name == key.name);
-        let container = matching.flat_map(|pod| pod.containers).next();
-        let container = container
+        let pod = response.pods.into_iter().find(|pod| pod.name == key.name).unwrap_or_default();
+        let totals = Some(pod.totals.unwrap_or_default().encode_to_vec());
+        let container = pod
+            .containers
+            .first()
             .ok_or_else(|| Failure::new(FailureKind::NotRunning, "the container has exited"))?;
         let memory_bytes = container.usage.map_or(0, |usage| usage.memory_bytes);
-        Ok(Usage { cpu_micros: container.cpu_total_micros, memory_bytes })
+        Ok(Usage { cpu_micros: container.cpu_total_micros, memory_bytes, totals })
     }
 }
 
