@@ -38,6 +38,7 @@ pub(crate) mod ssh;
 mod token;
 pub(crate) mod ui;
 pub(crate) mod url;
+pub(crate) mod usage;
 mod verify;
 mod volume;
 mod wait;
@@ -172,6 +173,8 @@ pub enum Command {
     /// Show CPU and memory usage of pods or nodes
     #[command(subcommand)]
     Top(Top),
+    /// Show the CPU time, memory and storage that namespaces have consumed
+    Usage(usage::Usage),
     /// Alias for `top pods`
     #[command(hide = true)]
     Stats(TopPods),
@@ -373,6 +376,7 @@ impl Command {
                 | Self::Logs(_)
                 | Self::Ps(_)
                 | Self::Top(_)
+                | Self::Usage(_)
                 | Self::Stats(_)
                 | Self::Inspect(_)
                 | Self::Events(_)

@@ -81,6 +81,7 @@ mod top;
 mod txn;
 mod ui;
 mod url;
+mod usage;
 mod variables;
 mod verify;
 mod version;
@@ -163,6 +164,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Attach(args) => attach::run(args, &Session::open(global)?).await,
         Command::Kill(args) => kill::run(&args, &Session::open(global)?).await,
         Command::Top(args) => top::run(&args, &Session::open(global)?).await,
+        Command::Usage(args) => usage::run(&args, &Session::open(global)?).await,
         Command::Stats(args) => top::pods(&args, &Session::open(global)?).await,
         Command::Ps(args) => ps::run(&args, &Session::open(global)?).await,
         Command::Stop(args) => stop::stop(&args, &Session::open(global)?).await,

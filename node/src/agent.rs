@@ -44,6 +44,7 @@ use futures_util::{FutureExt, future::Shared};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
+    accounting::{self, Accounting},
     artifacts::{self, Images},
     config::Config,
     host,
@@ -380,6 +381,7 @@ fn sandbox_settings(start: &Startup) -> Result<monitored::Settings, Error> {
         log: LogLimits::default(),
         tasks_max: start.config.process.tasks_max,
         ended_logs: EndedLogs::with_limit(start.config.process.ended_logs_bytes_max),
+        usage_dir: Some(accounting::removed_dir(&start.config.state_dir)),
         clock: Arc::clone(&start.clock),
     })
 }
@@ -493,6 +495,8 @@ fn start_registration_and_session(
     let token = tasks.token();
     let images = registration.images.clone();
     let claims = Some(engine.claims().clone());
+    let accounting =
+        Some(Accounting::start(&start.config.state_dir, &start.sandboxes, &start.clock, tasks));
     let connected = network::services::follow_session(&registration.networks, tasks);
     let network = Some(streams::network::NodeNetwork {
         credentials: engine.credentials.clone(),
@@ -512,6 +516,7 @@ fn start_registration_and_session(
             index,
             images,
             claims,
+            accounting,
             network,
             connected,
             clock,

@@ -7,6 +7,7 @@ pub mod state_dir;
 
 pub mod agent;
 
+mod accounting;
 pub mod artifacts;
 pub mod devices;
 pub mod network;

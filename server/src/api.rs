@@ -4,6 +4,7 @@
 pub mod middleware;
 pub mod permissions;
 
+mod accounting;
 mod audit;
 mod auth;
 mod builds;
@@ -22,6 +23,7 @@ mod tokens;
 
 pub(crate) use self::tokens::Issuer as TokenIssuer;
 pub use self::{
+    accounting::AccountingService,
     audit::AuditService,
     auth::AuthService,
     builds::BuildsService,

@@ -425,6 +425,7 @@ impl App {
             place_on_create,
             webhooks: services.webhooks.clone(),
             terminated_pods_max: config.terminated_pods_max,
+            usage_interval: config.usage_interval,
             authenticator: Some(services.authenticator.clone()),
             ingress: config.ingress.clone(),
         });

@@ -38,6 +38,8 @@ use crate::members::Lifetimes;
 
 /// The same default as Kubernetes' `--terminated-pod-gc-threshold`.
 const TERMINATED_PODS_MAX: usize = 12_500;
+/// The default interval at which usage is collected from the nodes.
+pub const USAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// The largest disk reserve, more than any log needs before an operator can react.
 const DISK_RESERVE_MIB_MAX: u64 = 64 << 10;
 
@@ -130,6 +132,8 @@ pub struct Config {
     pub disk_reserve_bytes: u64,
     /// The maximum number of terminated pods to keep; 0 for no limit.
     pub terminated_pods_max: usize,
+    /// The interval at which usage is collected from the nodes.
+    pub usage_interval: Duration,
     /// The settings of the audit log.
     pub audit: crate::audit::Settings,
     /// The members of the cluster when it is formed; this server is one of them.
@@ -203,6 +207,7 @@ struct PartialConfig {
     store: Option<Store>,
     disk_reserve_bytes: Option<u64>,
     terminated_pods_max: usize,
+    usage_interval: Duration,
     audit: crate::audit::Settings,
     members: Vec<Member>,
     initialize: bool,
@@ -257,6 +262,7 @@ impl PartialConfig {
         let store = read_store(&mut root, problems);
         let disk_reserve_bytes = read_disk_reserve(&mut root, problems);
         let terminated_pods_max = read_terminated_pods_max(&mut root, problems);
+        let usage_interval = read_usage_interval(&mut root, problems);
         let audit = audit::read(&mut root, config_dir, data_dir.as_ref(), problems);
         let log_format = read_log_format(&mut root, args.log_format.as_deref(), problems);
         let tracing = boss_trace::Config::for_server(&mut root, config_dir, problems);
@@ -289,6 +295,7 @@ impl PartialConfig {
             store,
             disk_reserve_bytes,
             terminated_pods_max,
+            usage_interval,
             audit,
             members,
             initialize,
@@ -321,6 +328,7 @@ impl PartialConfig {
             store: self.store?,
             disk_reserve_bytes: self.disk_reserve_bytes?,
             terminated_pods_max: self.terminated_pods_max,
+            usage_interval: self.usage_interval,
             audit: self.audit,
             members: self.members,
             initialize: self.initialize,
@@ -441,6 +449,16 @@ fn read_terminated_pods_max(root: &mut Section, problems: &mut Problems) -> usiz
     let max = pods.number("ended_max", problems);
     pods.finish(problems);
     max.map_or(TERMINATED_PODS_MAX, |max| usize::try_from(max).unwrap_or(usize::MAX))
+}
+
+fn read_usage_interval(root: &mut Section, problems: &mut Problems) -> Duration {
+    let mut usage = root.section("usage", problems);
+    let seconds = usage.number("interval_seconds", problems);
+    if seconds.is_some_and(|seconds| !(1..=3_600).contains(&seconds)) {
+        problems.add(usage.path("interval_seconds"), "must be between 1 and 3600");
+    }
+    usage.finish(problems);
+    seconds.map_or(USAGE_INTERVAL, Duration::from_secs)
 }
 
 fn read_members(root: &mut Section, problems: &mut Problems) -> Vec<Member> {

@@ -15,7 +15,7 @@ mod round_robin;
 pub(crate) mod testing;
 pub(crate) mod workloads;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use boss_base::{
     clock::Clock,
@@ -27,6 +27,8 @@ use boss_raft::{
     state::{Outcome, Rejection},
 };
 
+#[cfg(test)]
+pub(crate) use self::maintenance::usage::usage_transaction;
 use self::{
     backpressure::Backpressure,
     driver::Controller,
@@ -41,7 +43,7 @@ use crate::{
             membership::Membership, namespaces::Namespaces, node_health::NodeHealth,
             pod_addresses::PodAddresses, revocations::Revocations,
             role_aggregation::RoleAggregation, root_ca::RootCa, sealing::Sealing,
-            signing_keys::SigningKeys, token_secrets::TokenSecrets,
+            signing_keys::SigningKeys, token_secrets::TokenSecrets, usage::UsageCollector,
         },
         workloads::{
             autoscaler::Autoscalers,
@@ -98,6 +100,8 @@ pub struct ControllerDeps {
     pub place_on_create: PlaceOnCreate,
     /// The maximum number of terminated pods to keep; 0 for no limit.
     pub terminated_pods_max: usize,
+    /// The interval at which usage is collected from the nodes.
+    pub usage_interval: Duration,
     /// Provides the CA bundle and verifies tokens. Without it, neither is published.
     pub authenticator: Option<crate::auth::Authenticator>,
     /// The Ingress settings of this server.
@@ -182,6 +186,10 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, |context| Revocations::new(context.leader, context.clock));
     parts.spawn(&shared, |context| EventRetention::new(context.leader, context.clock));
     parts.spawn(&shared, |context| Leases::new(context.leader, context.clock));
+    let usage_interval = parts.usage_interval;
+    parts.spawn(&shared, move |context| {
+        UsageCollector::new(context.leader, context.sessions, context.clock, usage_interval)
+    });
     if let Some(authenticator) = parts.authenticator.clone() {
         let tls = authenticator.tls().clone();
         parts.spawn(&shared, |context| CredentialCa::new(context.leader, context.sealer));

@@ -14,6 +14,7 @@ pub mod ingress;
 pub mod listeners;
 pub mod proxy;
 
+mod accounting;
 pub mod admission;
 pub mod api;
 mod api_proxy;

@@ -117,6 +117,7 @@ impl ClusterCredentials {
             apply_version_max: boss_raft::ApplyVersion::NEWEST,
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             terminated_pods_max: 0,
+            usage_interval: boss_server::config::USAGE_INTERVAL,
             log: LOG,
             // sled uses its own threads, which would break determinism.
             store: boss_raft::config::Store::None,

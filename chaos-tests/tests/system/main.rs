@@ -44,6 +44,7 @@ mod simulation;
 mod sprint;
 mod stateful_sets;
 mod upgrade;
+mod usage;
 mod wasm;
 mod workloads;
 mod writes;

@@ -26,6 +26,7 @@ pub mod disk_usage;
 pub mod file_group;
 pub mod logs;
 pub mod mark;
+pub mod meter;
 
 pub use boss_base::proc_stat;
 

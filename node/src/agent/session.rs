@@ -65,6 +65,8 @@ pub struct Sessions {
     pub images: Images,
     /// The node's PersistentVolumeClaims; `None` on a simulated node.
     pub claims: Option<NodeClaims>,
+    /// The node's usage ledger; `None` on a simulated node.
+    pub(crate) accounting: Option<crate::accounting::Accounting>,
     /// The node's network; a simulated node has none.
     pub network: Option<streams::network::NodeNetwork>,
     /// Receives the server of each session that opens.
@@ -203,6 +205,7 @@ impl<'a> OpenSession<'a> {
                 index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),
+                accounting: sessions.accounting.clone(),
                 network: sessions.network.clone(),
                 usage: Default::default(),
                 tasks: sessions.tasks.clone(),

@@ -74,6 +74,8 @@ pub(super) struct StreamContext {
     pub(super) images: artifacts::Images,
     /// The node's PersistentVolumeClaims; `None` on a simulated node.
     pub(super) claims: Option<NodeClaims>,
+    /// The node's usage ledger; `None` on a simulated node.
+    pub(super) accounting: Option<crate::accounting::Accounting>,
     /// The node's network; a simulated node has none.
     pub(super) network: Option<network::NodeNetwork>,
     /// The samples of earlier usage requests.

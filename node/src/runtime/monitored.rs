@@ -58,6 +58,8 @@ pub struct Settings {
     pub tasks_max: u64,
     /// The total size limit for the logs of all exited sandboxes, across providers.
     pub ended_logs: EndedLogs,
+    /// Where the usage of removed sandboxes is kept for accounting; `None` discards it.
+    pub usage_dir: Option<PathBuf>,
     /// The time source.
     pub clock: Arc<dyn Clock>,
 }
@@ -248,6 +250,9 @@ impl Monitored {
             for group in &plan.cgroups {
                 sweep::remove_group(group).await.map_err(failed)?;
             }
+        }
+        if let Some(usage_dir) = &self.settings.usage_dir {
+            crate::accounting::keep_reading(&dir, id, usage_dir, &*self.settings.clock);
         }
         self.provider.remove(id, &dir).await?;
         match fs::remove_dir_all(&dir) {

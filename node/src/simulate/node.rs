@@ -92,6 +92,7 @@ pub(super) async fn run(client: Client, config: Config, context: Arc<SimulationC
             index: SandboxIndex::default(),
             images: context.images.clone(),
             claims: None,
+            accounting: None,
             network: None,
             connected: Default::default(),
             clock: clock.clone(),

@@ -131,6 +131,8 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Files/Operate", Access::Permission { verb: "create", subresource: "exec" }),
     // The usage of the node itself also requires the permission to read the node.
     ("/boss.v1.Pods/Usage", permission("list")),
+    // The permission is on pods. Deleted namespaces require it in all namespaces.
+    ("/boss.v1.Accounting/GetUsage", permission("list")),
     // Nodes are listed only for callers who may list them.
     ("/boss.v1.Placement/Explain", permission("get")),
     // Node names and messages are included only for callers who may list nodes.
@@ -335,6 +337,7 @@ const REQUEST_STREAMS: [&str; 1] = ["/boss.v1.Registry/WriteStream"];
 pub fn flow_class(method: &str) -> FlowClass {
     if [
         "/boss.v1.Auth/",
+        "/boss.v1.Accounting/",
         "/boss.v1.Placement/",
         "/boss.v1.SandboxClasses/",
         "/boss.v1.Discovery/",
@@ -546,6 +549,7 @@ mod tests {
             "/boss.v1.Registry/List",
             "/boss.v1.Registry/Watch",
             "/boss.v1.Pods/Usage",
+            "/boss.v1.Accounting/GetUsage",
             "/boss.v1.Sandboxes/ReadEgressLog",
             "/boss.v1.Placement/Explain",
             "/boss.v1.SandboxClasses/List",

@@ -13,14 +13,15 @@ use boss_proto::{
     peer::v1::forward_server::ForwardServer,
     raft::v1::peer_server::PeerServer,
     v1::{
-        audit_server::AuditServer, auth_server::AuthServer, blobs_server::BlobsServer,
-        build_contexts_server::BuildContextsServer, builds_server::BuildsServer,
-        certificates_server::CertificatesServer, cluster_server::ClusterServer,
-        commands_server::CommandsServer, discovery_server::DiscoveryServer,
-        files_server::FilesServer, images_server::ImagesServer, login_server::LoginServer,
-        node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
-        placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
-        pods_server::PodsServer, pools_server::PoolsServer, profiles_server::ProfilesServer,
+        accounting_server::AccountingServer, audit_server::AuditServer, auth_server::AuthServer,
+        blobs_server::BlobsServer, build_contexts_server::BuildContextsServer,
+        builds_server::BuildsServer, certificates_server::CertificatesServer,
+        cluster_server::ClusterServer, commands_server::CommandsServer,
+        discovery_server::DiscoveryServer, files_server::FilesServer, images_server::ImagesServer,
+        login_server::LoginServer, node_join_server::NodeJoinServer,
+        node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
+        pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
+        pools_server::PoolsServer, profiles_server::ProfilesServer,
         sandbox_classes_server::SandboxClassesServer, sandboxes_server::SandboxesServer,
         server_join_server::ServerJoinServer, tokens_server::TokensServer,
         volumes_server::VolumesServer,
@@ -41,8 +42,8 @@ use tower::{
 use super::fast_path::{FastPath, FastPathLayer};
 use crate::{
     api::{
-        self, AuditService, AuthService, BuildsService, CertificatesService, ClusterService,
-        ForwardService, HealthService, JoinService, PlacementService, PoolsService,
+        self, AccountingService, AuditService, AuthService, BuildsService, CertificatesService,
+        ClusterService, ForwardService, HealthService, JoinService, PlacementService, PoolsService,
         RegistryService, SandboxesService, TokensParts, TokensService, discovery::DiscoveryService,
         middleware::AuthorizeLayer,
     },
@@ -172,6 +173,13 @@ impl Services {
             .add_service(
                 AuthServer::new(AuthService::new(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
+                AccountingServer::new(AccountingService::new(
+                    self.reads.clone(),
+                    self.clock.clone(),
+                ))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
                 PlacementServer::new(PlacementService::new(self.reads.clone()))
@@ -310,6 +318,7 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Discovery",
         "boss.v1.Images",
         "boss.v1.Placement",
+        "boss.v1.Accounting",
         "boss.v1.PodSnapshots",
         "boss.v1.Volumes",
         "boss.v1.BuildContexts",

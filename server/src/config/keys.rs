@@ -105,6 +105,10 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     ("disk.reserve_mib", "disk space reserved on the data directory's file system; default 128"),
     (
+        "usage.interval_seconds",
+        "how often the leader collects usage from the nodes, from 1 to 3600; default 60, and at least 60 ms for each node",
+    ),
+    (
         "pods.ended_max",
         "how many terminated pods the cluster keeps. Above that the oldest are deleted, except those that a job has not counted yet; default 12500, 0 means no limit. The leader's setting applies: use the same value on all servers",
     ),

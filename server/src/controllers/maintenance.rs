@@ -18,3 +18,4 @@ pub(crate) mod sealing;
 pub(crate) mod signing_keys;
 mod standard_objects;
 pub(crate) mod token_secrets;
+pub(crate) mod usage;

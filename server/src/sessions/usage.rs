@@ -1,20 +1,47 @@
 //! Fetches the resource usage of a node's pods for the servers' own controllers.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use boss_proto::{
+    accounting::CollectUsage,
     ids::NodeName,
-    streams,
-    v1::{PodUsage, UsageRequest},
+    streams::{self, Purpose},
+    v1::{CollectUsageRequest, PodUsage, UsageBatch, UsageRequest},
 };
 use futures_util::{StreamExt, stream};
+use tonic::Status;
 
 use super::{Sessions, streams::StreamHolder};
+use crate::error::Error;
 
 /// CPU usage is averaged since the previous request, if that was at most this long ago.
 const WINDOW_SECONDS_MAX: u32 = 60;
+/// A node that takes longer to send a batch sends it again in the next round.
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Sessions {
+    /// Returns the node's next batch for accounting. It is empty if the agent is too old to have one.
+    pub(crate) async fn collect_usage(
+        self: &Arc<Self>,
+        node: &str,
+        recorded_batch_id: u64,
+    ) -> Result<UsageBatch, Status> {
+        let node = NodeName::from(node);
+        let holder = StreamHolder::default();
+        let call = Box::pin(async {
+            let Some(admitted) = self.request_stream(&node, &holder, CollectUsage::NAME).await?
+            else {
+                return Ok(UsageBatch::default());
+            };
+            let request = CollectUsageRequest { recorded_batch_id };
+            let input = stream::empty().boxed();
+            let mut batches = admitted.start::<CollectUsage>(self.tasks(), &request, input);
+            batches.next().await.transpose().map(Option::unwrap_or_default)
+        });
+        let timed_out = |_| Error::Unavailable("the node did not respond in time".to_owned());
+        tokio::time::timeout(COLLECT_TIMEOUT, call).await.map_err(timed_out)?
+    }
+
     /// Returns the usage of the node's pods, or `None` if the node cannot be reached.
     pub(crate) async fn usage(self: &Arc<Self>, node: &NodeName) -> Option<Vec<PodUsage>> {
         let request = UsageRequest {

@@ -96,6 +96,7 @@ impl Leader {
             peers,
             place_on_create: placer.clone(),
             terminated_pods_max: TERMINATED_PODS_MAX,
+            usage_interval: boss_server::config::USAGE_INTERVAL,
             webhooks: Webhooks::start(WebhooksDeps {
                 raft: handle.clone(),
                 sessions: sessions.clone(),

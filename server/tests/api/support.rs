@@ -386,6 +386,7 @@ fn config(
         store: boss_raft::config::Store::default(),
         disk_reserve_bytes: boss_raft::config::DISK_RESERVE_BYTES,
         terminated_pods_max: 0,
+        usage_interval: boss_server::config::USAGE_INTERVAL,
         members: members.to_vec(),
         initialize: server.id == ServerId(1),
         log_format: boss_base::telemetry::Format::Text,

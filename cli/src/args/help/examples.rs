@@ -230,7 +230,20 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     ("events", &[("Watch the events of a pod", "--for pod/web -w")]),
-    ("top", &[("Show the usage of all pods", "pods -A")]),
+    (
+        "top",
+        &[
+            ("Show the usage of all pods", "pods -A"),
+            ("Show the last ten minutes of a pod", "pods web --since 10m"),
+        ],
+    ),
+    (
+        "usage",
+        &[
+            ("Show the last day of this namespace", "--since 24h"),
+            ("Export a month for billing", "-A --since 2026-03-01 --until 2026-04-01 -o csv"),
+        ],
+    ),
     ("why", &[("Explain why a pod is pending", "web")]),
     ("explain", &[("Show the fields of a container", "pod.spec.containers")]),
     (

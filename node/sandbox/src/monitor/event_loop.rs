@@ -23,6 +23,7 @@ use crate::{
     control::{Report, Request},
     files::{Exit, ExitKind, Plan},
     logs::{record::Stream, writer::LogWriter},
+    meter::Meter,
     monitor::{
         control::{PeerRequest, Server},
         legacy::LegacyPeers,
@@ -59,6 +60,7 @@ pub(super) struct EventLoop<'a> {
     programs: Programs,
     legacy: LegacyPeers,
     memory: OomTracker,
+    meter: Meter,
     shutdown: TerminationSchedule,
     terminator: Terminator,
     main_exit: Option<ExitKind>,
@@ -97,6 +99,7 @@ impl<'a> EventLoop<'a> {
             programs: Programs::new(plan, child.pid, child.environment, child.namespaces),
             legacy: LegacyPeers::default(),
             memory: OomTracker::new(&plan.cgroups),
+            meter: Meter::new(dir, plan, child.running.started_at_us, time::boottime()),
             shutdown: TerminationSchedule::default(),
             terminator: Terminator::default(),
             main_exit: None,
@@ -127,6 +130,7 @@ impl<'a> EventLoop<'a> {
                 self.stop(SHUTDOWN_GRACE_PERIOD);
             }
             if has_exited {
+                self.meter.finish(time::boottime(), time::unix_micros());
                 self.drain(&mut buffer);
                 self.log.finish(time::unix_micros());
                 self.server.notify_log_followers();
@@ -135,6 +139,7 @@ impl<'a> EventLoop<'a> {
                 }
                 return Ok((self.exit(), self.processes));
             }
+            self.meter.poll(time::boottime(), time::unix_micros());
             self.programs.drain_released(&mut buffer);
             self.programs.kill_overdue(time::boottime());
             for step in self.shutdown.due(time::boottime()) {
@@ -224,7 +229,8 @@ impl<'a> EventLoop<'a> {
         let next = deadlines.into_iter().flatten().min();
         // Killed processes may take a while to exit, so poll for them instead of spinning.
         let next = next.map(|next| if next <= now { KILL_INTERVAL } else { next - now });
-        [next, self.line_due, self.awaits_orphans.then_some(KILL_INTERVAL)]
+        let sample_due = Some(self.meter.deadline().saturating_sub(now));
+        [next, sample_due, self.line_due, self.awaits_orphans.then_some(KILL_INTERVAL)]
             .into_iter()
             .flatten()
             .min()

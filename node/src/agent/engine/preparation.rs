@@ -9,7 +9,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources};
 use crate::{
-    agent::{config_error::ConfigError, providers::Providers, sandbox_index::executions_kept},
+    agent::{
+        config_error::ConfigError, metrics::PhaseTimer, providers::Providers,
+        sandbox_index::executions_kept,
+    },
     runtime::{self, Runtime, WaitReason},
 };
 
@@ -40,9 +43,10 @@ impl Preparation {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            self.sources.read(&self.pod, &self.spec).await
+            let timer = PhaseTimer::start(self.runtime.description().class());
+            (self.sources.read(&self.pod, &self.spec).await, timer)
         };
-        let Some(read) = self.cancel.run_until_cancelled(read).await else { return };
+        let Some((read, mut timer)) = self.cancel.run_until_cancelled(read).await else { return };
         let _guard = self.serial.lock().await;
         if self.cancel.is_cancelled() {
             return;
@@ -62,6 +66,7 @@ impl Preparation {
                     .await;
             }
         };
+        timer.finish("volumes");
         // A pull can take a long time, so it must be cancellable.
         let Some(prepared) =
             self.cancel.run_until_cancelled(self.prepare(&mut spec, &values)).await

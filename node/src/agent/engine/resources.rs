@@ -28,7 +28,7 @@ use boss_sandbox::{
 
 use self::{image_volumes::VolumeImages, images::Pull};
 use crate::{
-    agent::{builds::Builds, snapshots::Fetcher},
+    agent::{builds::Builds, metrics::PhaseTimer, snapshots::Fetcher},
     artifacts::{ImageGuard, Images},
     network::{Network, NetworkRequest, Networks},
     runtime::{Error, Resources, Runtime, WaitReason},
@@ -95,6 +95,18 @@ impl PodResources {
     /// Prepares the sandbox's resources, then has `runtime` prepare the sandbox. The first
     /// container of a pod claims the network, and the others share it.
     pub async fn prepare(&self, runtime: &dyn Runtime, spec: &Spec) -> Result<(), Error> {
+        let mut timer = PhaseTimer::start(runtime.description().class());
+        self.prepare_phases(runtime, spec, &mut timer).await?;
+        timer.finish("create");
+        Ok(())
+    }
+
+    async fn prepare_phases(
+        &self,
+        runtime: &dyn Runtime,
+        spec: &Spec,
+        timer: &mut PhaseTimer,
+    ) -> Result<(), Error> {
         let container = match &spec.workload {
             Workload::Process => return runtime.prepare(spec, &Resources::default()).await,
             // The remote cluster provides the image and DNS. The local address forwards to the
@@ -103,6 +115,7 @@ impl PodResources {
                 if runtime.description().class() == SandboxClass::Remote =>
             {
                 let network = self.network(spec, container).await?;
+                timer.finish("network");
                 return runtime.prepare(spec, &Resources { network, ..Resources::default() }).await;
             }
             Workload::Container(container) => container,
@@ -114,8 +127,10 @@ impl PodResources {
         } else {
             None
         };
+        timer.finish("image");
         let links = self.service_links(spec, container)?;
         let network = self.network(spec, container).await?;
+        timer.finish("network");
         let etc_files = etc_files::build(&spec.namespace, container, network.as_ref());
         let network = network.filter(|_| container.network == container::Network::Nat);
 

@@ -34,6 +34,7 @@ use crate::{
             termination::{self, Termination},
             termination_message,
         },
+        metrics::PhaseTimer,
         probes::{ProbeEvent, ProbeWorker},
         providers::Providers,
         sandbox_index::SandboxIndex,
@@ -150,9 +151,13 @@ impl SandboxTasks {
         let providers = self.settings.providers.clone();
         self.spawn("start", async move {
             let _guard = lock.await;
+            let mut timer = PhaseTimer::start(sandbox.runtime.description().class());
             let _slot = providers.start_slot(&*sandbox.runtime).await;
             let progress = match sandbox.runtime.start(&sandbox.id, &values).await {
-                Ok(running) => Progress::Started(running),
+                Ok(running) => {
+                    timer.finish("start");
+                    Progress::Started(running)
+                }
                 Err(error) => Progress::NotStarted(
                     providers.classify_failure(&*sandbox.runtime, &sandbox.id, error).await,
                 ),

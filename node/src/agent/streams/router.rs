@@ -3,6 +3,7 @@
 
 use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
+    accounting::CollectUsage,
     ids::Uid,
     streams::{
         Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Logs, Profile,
@@ -58,6 +59,7 @@ pub(super) fn route(name: &str) -> Option<Route> {
         Exec::NAME | ExecWithOptions::NAME => {
             Stream(|call| ExecStream::serve(call, |start| &start.container, ExecStream::run))
         }
+        CollectUsage::NAME => Stream(collect_usage),
         EgressLog::NAME => Stream(network::egress_log),
         EnforceNetwork::NAME => Stream(network::enforce),
         Images::NAME => Stream(images),
@@ -144,6 +146,17 @@ impl<P: Purpose> ContainerStream<P> {
                 .map_err(|error| if index.is_deleted(&uid) { Error::PodDeleted } else { error })
         }))
     }
+}
+
+fn collect_usage(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let request = boss_proto::v1::CollectUsageRequest::decode(call.request)?;
+    let accounting = call.context.accounting.clone();
+    let output = call.channels.output::<CollectUsage>();
+    Ok(box_handler(async move {
+        let Some(accounting) = accounting else { return Ok(()) };
+        let batch = accounting.collect(request.recorded_batch_id).await?;
+        output.send(&batch).await.map_err(std::io::Error::other)
+    }))
 }
 
 fn images(call: StreamCall<'_>) -> Result<StreamFuture, Error> {

@@ -22,6 +22,7 @@ use boss_sandbox::{
     cgroup::{self, Cgroup},
     container::{Container, Mount},
     files::{self, Plan},
+    meter,
     spec::Limits,
 };
 use nix::libc::SIGKILL;
@@ -127,9 +128,15 @@ async fn follow(dir: &Path) -> io::Result<()> {
         let (mux, driver) = with_timeout("the guest agent", mux::connect(started.stream)).await?;
         let (io, stdio) = stdio::bridge(main.terminal.is_some())?;
         let program = client::main(mux.open()?, main, io, || status.started());
+        let finished = Box::pin(async {
+            let (exit, ()) = tokio::join!(program, stdio);
+            // The runtime removes the cgroups as soon as the connection closes.
+            meter::save_final_cpu(dir, &groups);
+            exit
+        });
         tokio::select! {
             biased;
-            (exit, ()) = async { tokio::join!(program, stdio) } => Ok(exit),
+            exit = finished => Ok(exit),
             error = driver => Err(error),
             never = mux.forward(&listener) => match never {},
         }

@@ -93,6 +93,7 @@ impl Cluster {
             store: boss_raft::config::Store::default(),
             disk_reserve_bytes: boss_raft::config::DISK_RESERVE_BYTES,
             terminated_pods_max: 0,
+            usage_interval: boss_server::config::USAGE_INTERVAL,
             members: all.iter().enumerate().map(member).collect(),
             initialize: id == 1,
             log_format: Format::Text,

@@ -9,6 +9,7 @@ use super::{
     snapshots::{check_provider, expands_holes},
 };
 use crate::{
+    agent::metrics::count_image_request,
     artifacts::{self, Digest, Image, ImageGuard, Progress, PullPolicy, Reference},
     runtime::{Error, Record, SandboxStore, WaitReason},
 };
@@ -93,6 +94,8 @@ impl PodResources {
         let Container { pull_credentials, image_keys, .. } = container;
         let mut result =
             self.images.ensure_signed(&name, policy, pull_credentials, image_keys, &progress).await;
+        // After a failure, the image can still come from another node.
+        let is_fetched = result.is_err() || progress.snapshot().layers > 0;
         // Try imported images after the registry, so that no node can replace an image that a
         // registry serves.
         if result.is_err()
@@ -102,6 +105,7 @@ impl PodResources {
         {
             result = Box::pin(self.fetch_imported(spec, &name)).await.unwrap_or(result);
         }
+        count_image_request(result.is_ok().then_some(is_fetched));
         if result.is_err() || progress.snapshot().layers == 0 {
             self.update(spec, |allocation| allocation.pull = None);
         }
