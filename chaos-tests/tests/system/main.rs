@@ -15,6 +15,7 @@ mod clocks;
 mod cluster_operations;
 mod cluster_up;
 mod copied_agents;
+mod dashboard;
 mod diff;
 mod differential;
 mod disks;

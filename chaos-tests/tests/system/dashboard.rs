@@ -1,0 +1,3 @@
+//! Tests the Grafana dashboard in the manual.
+
+mod long;
