@@ -104,6 +104,7 @@ mod examples;
 mod extensions;
 mod kubernetes;
 mod manual_setup;
+mod migration;
 mod rest_api;
 mod verify;
 
