@@ -44,7 +44,7 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     for warning in variables.warnings() {
         terminal::note(&format!("Warning: {warning}"));
     }
-    let listen = args.listen.map_or_else(|| variables.address(), Ok)?;
+    let listen = args.listen.unwrap_or_else(|| variables.address());
     if !listen.ip().is_loopback() {
         let failure =
             Failure::bad_input(ACTION, format!("{} is not a loopback address", listen.ip()));

@@ -5,9 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use crate::failure::Failure;
-
-const PORT_DEFAULT: u16 = 9090;
+const ADDRESS_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
 /// The variables without effect, and what replaces each.
 const IGNORED: [(&str, &str); 3] = [
     ("BOXRUN_DB", "the cluster stores the boxes"),
@@ -19,26 +17,22 @@ const IGNORED: [(&str, &str); 3] = [
 pub(super) struct BoxRunVariables<F>(pub(super) F);
 
 impl<F: Fn(&str) -> Option<String>> BoxRunVariables<F> {
-    pub(super) fn address(&self) -> Result<SocketAddr, Failure> {
-        let invalid = |name: &str, reason: String| {
-            Failure::bad_input(format!("cannot use {name}"), reason)
-                .with_hint("unset it, or use --listen 127.0.0.1:PORT")
-        };
+    /// Returns the default address if the variables are unusable. They also configure BoxRun's
+    /// clients, so they may name another machine.
+    pub(super) fn address(&self) -> SocketAddr {
+        self.configured_address().unwrap_or(ADDRESS_DEFAULT)
+    }
+
+    fn configured_address(&self) -> Option<SocketAddr> {
         let ip = match self.get("BOXRUN_HOST").as_deref() {
-            None | Some("localhost") => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            Some(host) => {
-                host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback).ok_or_else(|| {
-                    invalid("BOXRUN_HOST", format!("{host:?} is not a loopback address"))
-                })?
-            }
+            None | Some("localhost") => ADDRESS_DEFAULT.ip(),
+            Some(host) => host.parse().ok().filter(IpAddr::is_loopback)?,
         };
         let port = match self.get("BOXRUN_PORT") {
-            None => PORT_DEFAULT,
-            Some(port) => port
-                .parse::<u16>()
-                .map_err(|_| invalid("BOXRUN_PORT", format!("{port:?} is not a port number")))?,
+            None => ADDRESS_DEFAULT.port(),
+            Some(port) => port.parse().ok()?,
         };
-        Ok(SocketAddr::new(ip, port))
+        Some(SocketAddr::new(ip, port))
     }
 
     pub(super) fn socket(&self) -> Option<PathBuf> {
@@ -49,7 +43,13 @@ impl<F: Fn(&str) -> Option<String>> BoxRunVariables<F> {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let set = IGNORED.into_iter().filter(|(name, _)| self.get(name).is_some());
-        set.map(|(name, advice)| format!("{name} has no effect: {advice}")).collect()
+        let unusable = self
+            .configured_address()
+            .is_none()
+            .then_some(("BOXRUN_HOST:BOXRUN_PORT", "use a loopback address and a port number"));
+        set.chain(unusable)
+            .map(|(name, advice)| format!("{name} has no effect: {advice}"))
+            .collect()
     }
 
     fn get(&self, name: &str) -> Option<String> {
@@ -73,8 +73,10 @@ mod tests {
         ] {
             let lookup =
                 |name: &str| Some(String::from(if name == "BOXRUN_HOST" { host } else { port }));
-            let address = BoxRunVariables(lookup).address().ok().map(|address| address.to_string());
-            assert_eq!(address.as_deref(), expected, "{host}:{port}");
+            let variables = BoxRunVariables(lookup);
+            assert_eq!(variables.address().to_string(), expected.unwrap_or("127.0.0.1:9090"));
+            let warns = variables.warnings().concat().contains("BOXRUN_HOST");
+            assert_eq!(warns, expected.is_none(), "{host}:{port}");
         }
     }
 }
