@@ -28,10 +28,10 @@ MESSAGES = {
 }
 
 
-def message_classes():
+def message_classes(messages):
     Field = descriptor_pb2.FieldDescriptorProto
     file = descriptor_pb2.FileDescriptorProto(name="fastpath.proto", syntax="proto3")
-    for name, fields in MESSAGES.items():
+    for name, fields in messages.items():
         message = file.message_type.add(name=name)
         if "?" in fields:
             message.oneof_decl.add(name="update")
@@ -40,7 +40,7 @@ def message_classes():
             label = Field.LABEL_REPEATED if "*" in type_spec else Field.LABEL_OPTIONAL
             field = message.field.add(name=field_name, number=number, label=label)
             kind = type_spec.lstrip("*?") or "string"
-            if kind in MESSAGES:
+            if kind in messages:
                 field.type, field.type_name = Field.TYPE_MESSAGE, f".{kind}"
             else:
                 field.type = getattr(Field, f"TYPE_{kind.upper()}")
@@ -49,16 +49,16 @@ def message_classes():
     return message_factory.GetMessages([file])
 
 
-CLASSES = message_classes()
+CLASSES = message_classes(MESSAGES)
 SERVE = grpc.insecure_channel(os.environ["SERVE_URL"].removeprefix("http://"))
 
 
-def method(name, request, response):
-    def call(channel=SERVE, metadata=(), **fields):
+def method(name, request, response, version="v1", classes=CLASSES):
+    def call(channel=SERVE, headers=(), **fields):
         send = channel.unary_unary(
-            f"/fastpath.v1.FastPathService/{name}", lambda body: body.SerializeToString(), CLASSES[response].FromString
+            f"/fastpath.{version}.FastPathService/{name}", lambda body: body.SerializeToString(), classes[response].FromString
         )
-        return send(CLASSES[request](**fields), timeout=60, metadata=metadata)
+        return send(classes[request](**fields), timeout=60, metadata=headers)
 
     return call
 
@@ -160,4 +160,5 @@ def afterwards():
         assert delete(sandbox_name=sandbox.sandbox_name).success
 
 
-globals()[sys.argv[1]]()
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
