@@ -11,11 +11,12 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_bench::{
     compare,
     scenarios::{
-        ContainerLoad, FailoverCause, NetworkLoad, ScaleLoad, SchedulingLoad, measure_builds,
-        measure_claims, measure_commands, measure_compat_apis, measure_containers,
+        ContainerLoad, FailoverCause, NetworkLoad, NodeMetricsLoad, ScaleLoad, SchedulingLoad,
+        measure_builds, measure_claims, measure_commands, measure_compat_apis, measure_containers,
         measure_credentials, measure_docker, measure_failover, measure_forks, measure_idle,
-        measure_kubernetes, measure_networks, measure_pod_start, measure_proxy, measure_scale,
-        measure_scheduling, measure_tunnels, measure_vms, measure_wake, measure_wasm,
+        measure_kubernetes, measure_networks, measure_node_metrics, measure_pod_start,
+        measure_proxy, measure_scale, measure_scheduling, measure_tunnels, measure_vms,
+        measure_wake, measure_wasm,
     },
     versus::{self, Load},
 };
@@ -230,6 +231,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 5)]
         rounds: usize,
     },
+    /// CPU time and memory of an agent that samples and exports many containers. Needs root.
+    NodeMetrics(NodeMetricsLoad),
     /// Memory, CPU time and disk writes of an idle cluster.
     Idle {
         /// Duration of the measurement.
@@ -402,6 +405,9 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         Benchmark::Networks { runs, rounds, idle } => {
             let load = NetworkLoad { runs, rounds, idle };
             text_only(tokio::task::block_in_place(|| measure_networks(spec, load))?.to_string())
+        }
+        Benchmark::NodeMetrics(load) => {
+            text_only(tokio::task::block_in_place(|| measure_node_metrics(&load))?)
         }
         Benchmark::Kubernetes { runs } => {
             text_only(tokio::task::block_in_place(|| measure_kubernetes(runs))?.to_string())
