@@ -35,6 +35,7 @@ mod many_watches;
 mod membership_changes;
 mod network_faults;
 mod node_joining;
+mod node_metrics;
 mod quotas;
 mod restarts;
 mod restore;

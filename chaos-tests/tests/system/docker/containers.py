@@ -58,7 +58,10 @@ class Containers(unittest.TestCase):
     def test_a_signal_reaches_the_main_process(self) -> None:
         container = self.start("trap 'exit 7' USR1; echo ready; sleep 600 & wait", mem_limit="64m")
         wait_until(container.logs)
-        self.assertGreater(container.stats(stream=False)["memory_stats"]["usage"], 0)
+        stats = container.stats(stream=False)
+        self.assertGreater(stats["memory_stats"]["usage"], 0)
+        self.assertEqual([entry["op"] for entry in stats["blkio_stats"]["io_service_bytes_recursive"]], ["read", "write"])
+        self.assertIn("tx_bytes", stats["networks"]["eth0"])
         container.kill("USR1")
         self.assertEqual(container.wait()["StatusCode"], 7)
 

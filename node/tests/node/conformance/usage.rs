@@ -1,9 +1,9 @@
-//! The CPU time and memory of a sandbox.
+//! The CPU time, memory and disk I/O of a sandbox.
 
 use std::time::Duration;
 
 use boss_node::runtime::{
-    Runtime,
+    Runtime, SandboxStore,
     guest::{Error, Guest, Usage},
 };
 use boss_sandbox::{
@@ -52,9 +52,27 @@ async fn assert_commands_are_counted(guest: &dyn Guest) {
     .await;
 }
 
+async fn assert_disk_writes_are_counted(node: &Fixture, guest: &dyn Guest) {
+    const WRITTEN_BYTES: u64 = 2 << 20;
+    let device = rustix::fs::stat(node.root()).unwrap().st_dev;
+    if rustix::fs::major(device) == 0 || !std::path::Path::new("/proc/self/io").exists() {
+        return boss_base::skip::unsupported(
+            "the kernel counts no disk I/O for the test directory",
+        );
+    }
+    let before = guest.usage().await.unwrap().totals.disk_write_bytes;
+    // Some providers mount a tmpfs on /tmp.
+    let is_on_host = node.description().name() == "process";
+    let file = if is_on_host { node.root().join("written") } else { "/written".into() };
+    let options = format!("of={} bs={WRITTEN_BYTES} count=1 conv=fsync", file.display());
+    output_of(guest, &format!("busybox dd if=/dev/urandom {options}")).await;
+    wait_for_usage(guest, |usage| usage.totals.disk_write_bytes >= before + WRITTEN_BYTES).await;
+}
+
 pub(super) async fn usage_includes_processes_that_have_exited(node: &Fixture) {
     let (id, guest) = start_idle_sandbox(node, "usage").await;
     assert_commands_are_counted(&*guest).await;
+    assert_disk_writes_are_counted(node, &*guest).await;
     node.stop(&id, GRACE).await.unwrap();
     let usage = guest.usage().await;
     assert!(matches!(usage, Err(Error::NotRunning)), "{usage:?}");
@@ -68,6 +86,7 @@ pub(super) async fn usage_is_known_without_cgroups(node: &Fixture) {
     files::write(&dir, files::PLAN, &Plan { cgroups: Vec::new(), ..plan }).unwrap();
     node.start(&spec.id, &Values::default()).await.unwrap();
     assert_commands_are_counted(&*node.guest(&spec.id)).await;
+    assert_disk_writes_are_counted(node, &*node.guest(&spec.id)).await;
     node.stop(&spec.id, GRACE).await.unwrap();
 }
 
