@@ -10,10 +10,11 @@ const read = (...path: string[]) => readFileSync(join(root, ...path), "utf8");
 
 const { outputFiles } = await build({
   absWorkingDir: root,
-  entryPoints: { console: "src/main.tsx", terminal: "src/terminal/emulator.ts" },
+  entryPoints: { console: "src/main.tsx", plot: "src/charts/plot.ts", terminal: "src/terminal/emulator.ts" },
   outdir: dist,
   write: false,
   bundle: true,
+  external: ["/ui/*"],
   format: "esm",
   target: "es2022",
   minify: true,

@@ -49,7 +49,7 @@ async function measureLoads(browser: Browser, baseURL: string): Promise<void> {
       });
     });
   }
-  console.log(`size without the terminal, as sent: ${(bytes / 1000).toFixed(1)} KB`);
+  console.log(`size without charts and the terminal, as sent: ${(bytes / 1000).toFixed(1)} KB`);
   report("first contentful paint", paints);
   report("overview with its data", overviews);
 }

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { apply, bossctl } from "./support/bossctl.ts";
+import { apply, bossctl, get } from "./support/bossctl.ts";
 import { assertAccessible } from "./support/browser.ts";
 import {
   button,
@@ -21,8 +21,6 @@ import {
   seeStatus,
   serverUrl,
 } from "./support/suite.ts";
-
-const get = (object: string, path: string) => bossctl(`get ${object} -o`, `jsonpath={${path}}`);
 
 test(
   "a sandbox is run from the form, suspended, stopped, started, forked and deleted",
@@ -145,7 +143,7 @@ test(
       await assertAccessible(page);
       await logIn(page, "vera");
       await see(page.getByRole("log"), "visible");
-      assert.deepEqual(await page.locator(".tabs a").allInnerTexts(), ["Summary", "Logs", "Manifest"]);
+      assert.deepEqual(await page.locator(".tabs a").allInnerTexts(), ["Summary", "Logs", "Usage", "Manifest"]);
       assert.deepEqual(await page.locator(".buttons > *").allInnerTexts(), []);
       for (const path of ["deployments/default/web", "nodes/node-1"]) {
         await page.goto(path);

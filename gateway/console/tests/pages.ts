@@ -14,6 +14,7 @@ import {
   manifest,
   podSpec,
   region,
+  review,
   row,
   see,
   seeStatus,
@@ -125,7 +126,7 @@ test(
 
     await link(page, "Logs").click();
     const log = page.getByRole("log");
-    await see(log, `\u241b[31m${HOSTILE}`);
+    await see(log.locator(".color-1"), HOSTILE);
     await bossctl("exec box -- sh -c", ">/go");
     await see(log, "second");
     await field(page, "Search the log").fill("FIRST");
@@ -238,5 +239,9 @@ test(
     await assertAccessible(page);
     await link(page, "orders").click();
     await see(page.getByLabel("YAML"), "replicas: 1");
+    await button(page, "Edit").click();
+    await review(page, "replicas: 1", "replicas: 2");
+    await button(page, "Save").click();
+    await see(page.getByLabel("YAML"), "replicas: 2");
   }),
 );

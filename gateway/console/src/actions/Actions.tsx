@@ -4,7 +4,7 @@ import { loadRights, useRights } from "../api/session.ts";
 import type { Item } from "../api/watch.ts";
 import { Icon } from "../components/Icon.tsx";
 import { closeDialog, Modal, showDialog } from "../components/overlays.tsx";
-import { pageOf } from "../model/kinds.ts";
+import { pageOf, titleOf } from "../model/kinds.ts";
 import { actionsOf } from "./catalog.tsx";
 
 export function ActionButtons({ item, before }: { item: Item; before?: () => void }) {
@@ -31,7 +31,7 @@ function Menu({ item, anchor }: { item: Item; anchor: DOMRect }) {
     </a>
   );
   return (
-    <Modal label={`Actions for ${item.name}`} anchor={anchor}>
+    <Modal label={`Actions for ${titleOf(item)}`} anchor={anchor}>
       <div>
         {item.kind === "Pod" && can?.("get", "pods/log", item.name) && tab("Logs")}
         {item.kind === "Pod" && can?.("create", "pods/exec", item.name) && tab("Terminal")}
@@ -51,7 +51,7 @@ export function ActionMenu({ item }: { item: Item }) {
   return (
     <button
       class="plain"
-      aria-label={`Actions for ${item.name}`}
+      aria-label={`Actions for ${titleOf(item)}`}
       aria-haspopup="dialog"
       onClick={(event) => open(event.currentTarget.getBoundingClientRect())}
     >

@@ -7,7 +7,7 @@ import type { Item } from "../api/watch.ts";
 import { Failure, Field, Loading } from "../components/basics.tsx";
 import { fieldText, FormDialog } from "../components/overlays.tsx";
 import { plural, visible } from "../model/format.ts";
-import { KINDS, restPath } from "../model/kinds.ts";
+import { KINDS, restPath, titleOf } from "../model/kinds.ts";
 import { link, navigate } from "../router.ts";
 
 interface Props<T = unknown> {
@@ -20,7 +20,12 @@ export const podOf = ({ namespace, name, uid }: Item) => ({ namespace, name, uid
 const deletesVolumes = ({ object }: Item, when: "whenDeleted" | "whenScaled") =>
   (object as Workload | undefined)?.spec?.persistentVolumeClaimRetentionPolicy?.[when] === "Delete";
 
-function consequence(item: Item): string {
+export const deleteObject = (item: Item) => rest("DELETE", restPath(item), { preconditions: { uid: item.uid } });
+
+export const restart = ({ kind, namespace, name }: Item) => call("restart", { kind, namespace, name });
+
+/** Describes the effect of deleting the object. */
+export function consequence(item: Item): string {
   switch (item.kind) {
     case "Pod":
       return `Its processes end, and its files and logs are lost.${item.owner ? ` ${item.owner} may replace it.` : ""}`;
@@ -34,6 +39,19 @@ function consequence(item: Item): string {
       return "Its unclaimed sandboxes are deleted. Claimed ones stay.";
     case "Service":
       return "Its name and address stop working. Its sandboxes stay.";
+    case "Ingress":
+      return "Its hosts and paths are no longer served.";
+    case "ConfigMap":
+    case "Secret":
+      return "Sandboxes that need it can no longer start.";
+    case "Namespace":
+      return "Everything in it is deleted, including its volumes and snapshots.";
+    case "ResourceQuota":
+      return "Its limits no longer apply.";
+    case "ImageTag":
+      return "The image is deleted once it has no other name.";
+    case "Build":
+      return "It is canceled if it is running. Its image stays.";
     default:
       return `Its sandboxes ${deletesVolumes(item, "whenDeleted") ? "and their volumes " : ""}are deleted with it.`;
   }
@@ -42,15 +60,35 @@ function consequence(item: Item): string {
 export function DeleteDialog({ item }: Props) {
   const { noun, list, path } = KINDS[item.kind];
   const remove = async () => {
-    await rest("DELETE", restPath(item), { preconditions: { uid: item.uid } });
-    if (`${location.pathname}/`.startsWith(`/ui/${path}/${item.namespace}/${item.name}/`)) navigate(link([list]));
-    return `Deleting ${item.name}`;
+    await deleteObject(item);
+    const page = [path, item.namespace, item.name].filter(Boolean).join("/");
+    if (`${location.pathname}/`.startsWith(`/ui/${page}/`)) navigate(link([list]));
+    return `Deleting ${titleOf(item)}`;
   };
   return (
-    <FormDialog title={`Delete ${noun} ${item.name}?`} verb="Delete" isDestructive onSubmit={remove}>
+    <FormDialog title={`Delete ${noun} ${titleOf(item)}?`} verb="Delete" isDestructive onSubmit={remove}>
       <p>
-        It is in the namespace <b>{item.namespace}</b>. {consequence(item)} This cannot be undone.
+        {item.namespace && (
+          <>
+            It is in the namespace <b>{item.namespace}</b>.{" "}
+          </>
+        )}
+        {consequence(item)} This cannot be undone.
       </p>
+      {item.kind === "Namespace" && (
+        <Field label="Type its name to confirm">
+          <input required pattern={item.name} autocomplete="off" />
+        </Field>
+      )}
+    </FormDialog>
+  );
+}
+
+export function RestartDialog({ item }: Props) {
+  const submit = () => restart(item).then(() => `Restarting ${item.name}`);
+  return (
+    <FormDialog title={`Restart ${item.kind} ${item.name}?`} verb="Restart" isDestructive onSubmit={submit}>
+      <p>Its sandboxes are replaced according to its update strategy. Files outside of volumes are lost.</p>
     </FormDialog>
   );
 }

@@ -1,9 +1,10 @@
-// CPU and memory usage, from the Kubernetes metrics API.
+// Current usage, from the Kubernetes metrics API, and the history that nodes keep.
 
 import { quantity } from "../model/format.ts";
-import { rest } from "./http.ts";
+import { call, rest } from "./http.ts";
 import { useLoad } from "./load.ts";
 import type { Amounts } from "./types.ts";
+import type { Item } from "./watch.ts";
 
 const API = "apis/metrics.k8s.io/v1beta1";
 
@@ -38,4 +39,22 @@ export function useNodeUsage(isEnabled: boolean): Map<string, Usage> | undefined
     return new Map(items.map((metrics) => [metrics.metadata.name, usageOf(metrics)]));
   };
   return useLoad(isEnabled, load, { everyMs: 5000 }).data;
+}
+
+export type Metric =
+  | "cpuMillis"
+  | "memoryBytes"
+  | "cpuThrottledPercent"
+  | `disk${"Read" | "Write"}BytesPerSecond`
+  | `network${"Receive" | "Transmit"}BytesPerSecond`;
+
+export interface Sample {
+  unixSeconds: string | number;
+  usage?: Partial<Record<Metric, string | number>>;
+}
+
+/** Loads the last hour of a pod or node, oldest first. */
+export async function loadHistory({ kind, namespace, name, uid, cells }: Item): Promise<Sample[]> {
+  const params = kind === "Node" ? { node: name } : { node: cells.NODE, namespace, uid };
+  return (await call<{ samples: Sample[] }>("usage.history", params)).samples;
 }

@@ -147,6 +147,34 @@ export type Snapshot = Resource<
   { phase?: string; message?: string; size?: string; nodes?: string[]; class?: string }
 >;
 
+/** A ConfigMap, or a Secret with placeholders for its values. */
+export interface Configuration extends Resource {
+  type?: string;
+  immutable?: boolean;
+  data?: Labels;
+  binaryData?: Labels;
+}
+
+export interface IngressBackend {
+  service?: { name: string; port?: { name?: string; number?: number } };
+}
+
+export type Ingress = Resource<{
+  defaultBackend?: IngressBackend;
+  tls?: { hosts?: string[]; secretName?: string }[];
+  rules?: { host?: string; http?: { paths?: { path?: string; pathType?: string; backend?: IngressBackend }[] } }[];
+}>;
+
+export type Build = Resource<
+  { dockerfile?: string; tags?: string[] },
+  {
+    digest?: string;
+    line?: number;
+    debugImage?: string;
+    steps?: { text?: string; phase?: string; message?: string; durationMs?: number }[];
+  }
+>;
+
 export interface ClusterEvent extends Resource {
   involvedObject?: { kind: string; namespace?: string; name: string; uid?: string };
   type?: string;

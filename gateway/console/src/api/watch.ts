@@ -2,7 +2,7 @@
 
 import { useLayoutEffect, useMemo } from "preact/hooks";
 import type { Health } from "../model/health.ts";
-import type { Kind } from "../model/kinds.ts";
+import { isClusterScoped, type Kind } from "../model/kinds.ts";
 import { Signal, useRender } from "../signal.ts";
 import type { Problem } from "./http.ts";
 import { openStream } from "./socket.ts";
@@ -10,12 +10,14 @@ import { openStream } from "./socket.ts";
 /** Watches that no component uses stay open for a while, so that going back is instant. */
 const UNUSED_MAX = 16;
 const UNUSED_MS = 60_000;
+/** The kinds whose lists omit the objects, because they are many or large. */
+const CELLS_ONLY: Kind[] = ["Pod", "ConfigMap", "Secret", "Build"];
 
 export interface Item<T = unknown> {
   kind: Kind;
   uid: string;
   name: string;
-  /** Empty for a node. */
+  /** Empty for a cluster-scoped kind. */
   namespace: string;
   /** The creation time in Unix seconds. */
   created: number;
@@ -26,7 +28,7 @@ export interface Item<T = unknown> {
   cells: Record<string, string>;
   /** Null for a kind without a state. `healthOf` also applies its deadline. */
   health?: Health | null;
-  /** Absent in lists of pods, which can be very long. */
+  /** Absent in lists of the kinds in CELLS_ONLY. */
   object?: T;
 }
 
@@ -73,7 +75,7 @@ class Collection {
     this.#kind = kind;
     this.#close = openStream<Data>({
       method: "watch",
-      params: () => ({ kind, ...selection, full: kind !== "Pod" || !!selection.name }),
+      params: () => ({ kind, ...selection, full: !CELLS_ONLY.includes(kind) || !!selection.name }),
       onData: (data) => this.#receive(data),
       onInterrupt: (reason) => this.#receive({ stale: reason }),
       onEnd: (problem) => {
@@ -132,7 +134,7 @@ function updateStaleness(): void {
 }
 
 function collection(kind: Kind, { namespace, name, fields }: Selection): Collection {
-  const selection = { namespace: (kind !== "Node" && namespace) || undefined, name, fields };
+  const selection = { namespace: (!isClusterScoped(kind) && namespace) || undefined, name, fields };
   const key = JSON.stringify([kind, selection]);
   const found = collections.get(key) ?? new Collection(key, kind, selection);
   collections.set(key, found);

@@ -10,6 +10,8 @@ const MARGIN = 8;
 
 export interface Column<Row> {
   title: string;
+  /** Shown in place of the title. */
+  header?: ComponentChildren;
   /** Text is also the cell's tooltip, because it may be cut. */
   cell: (row: Row) => ComponentChildren;
   /** Makes the column sortable. */
@@ -44,12 +46,12 @@ export function Table<Row>({ label, columns, rows, keyOf, sort, onSort, view }: 
         <td style={{ height: count * ROW_HEIGHT }} />
       </tr>
     );
-  const header = ({ title, order, width, class: classes }: Column<Row>) => {
+  const headerCell = ({ title, header, order, width, class: classes }: Column<Row>) => {
     const direction = sort === title ? "ascending" : sort === `-${title}` ? "descending" : undefined;
     const toggle = () => onSort?.(sort === title ? `-${title}` : title);
     return (
       <th key={title} scope="col" class={classes} style={{ width }} aria-sort={direction}>
-        {order && onSort ? <button onClick={toggle}>{title}</button> : <span>{title}</span>}
+        {order && onSort ? <button onClick={toggle}>{title}</button> : <span>{header ?? title}</span>}
       </th>
     );
   };
@@ -64,7 +66,7 @@ export function Table<Row>({ label, columns, rows, keyOf, sort, onSort, view }: 
     >
       <table aria-label={label} aria-rowcount={rows.length + 1}>
         <thead>
-          <tr aria-rowindex={1}>{columns.map(header)}</tr>
+          <tr aria-rowindex={1}>{columns.map(headerCell)}</tr>
         </thead>
         <tbody>
           {spacer(first)}

@@ -14,6 +14,7 @@ interface Parent {
 }
 
 export function Status({ tone, label }: Health) {
+  if (!label) return null;
   return <span class={`status ${tone}`}>{label}</span>;
 }
 

@@ -38,6 +38,14 @@ export function toastFailure(action: string, error: unknown): void {
   toast([`${action}: ${message}`, hint].filter(Boolean).join("\n"), true);
 }
 
+/** Copies text to the clipboard. `subject` names it in the toast. */
+export function copy(text: string, subject: string): void {
+  navigator.clipboard.writeText(text).then(
+    () => toast(`Copied ${subject}`),
+    (error) => toastFailure("Cannot copy", error),
+  );
+}
+
 export function Overlays() {
   return (
     <>

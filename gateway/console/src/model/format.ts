@@ -51,3 +51,14 @@ export function visible(text: string): string {
 export const fromBase64 = (text = "") => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 
 export const toBase64 = (data: Uint8Array) => btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join(""));
+
+/** Decodes base64; undefined unless the bytes are UTF-8 text. */
+export function textOf(base64: string): string | undefined {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(fromBase64(base64));
+  } catch {
+    return undefined;
+  }
+}
+
+export const amount = (value = 0) => value.toLocaleString("en", { maximumFractionDigits: value < 100 ? 2 : 0 });

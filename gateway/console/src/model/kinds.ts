@@ -18,12 +18,24 @@ export const KINDS = {
   PodSnapshot: { resource: "podsnapshots", path: "snapshots", list: "snapshots", noun: "snapshot" },
   Node: { resource: "nodes", path: "nodes", list: "nodes", noun: "node" },
   Event: { resource: "events", path: "", list: "events", noun: "event" },
-  Namespace: { resource: "namespaces", path: "", list: "", noun: "namespace" },
+  Namespace: { resource: "namespaces", path: "namespaces", list: "namespaces", noun: "namespace" },
+  ResourceQuota: { resource: "resourcequotas", path: "quotas", list: "namespaces", noun: "quota" },
+  Ingress: { resource: "ingresses", path: "ingresses", list: "ingresses", noun: "Ingress" },
+  ConfigMap: { resource: "configmaps", path: "configmaps", list: "configmaps", noun: "ConfigMap" },
+  Secret: { resource: "secrets", path: "secrets", list: "secrets", noun: "Secret" },
+  ImageTag: { resource: "imagetags", path: "images", list: "images", noun: "image" },
+  Build: { resource: "builds", path: "builds", list: "builds", noun: "build" },
+  Revocation: { resource: "revocations", path: "", list: "tokens", noun: "revocation" },
 } as const;
 
 export type Kind = keyof typeof KINDS;
 
 export const WORKLOADS: Kind[] = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Job", "CronJob"];
+
+export const isClusterScoped = (kind = "") => ["Node", "Namespace", "Revocation"].includes(kind);
+
+/** The name that users know. That of an ImageTag object is derived from its image name. */
+export const titleOf = ({ kind, name, cells }: Item) => (kind === "ImageTag" && cells.IMAGE) || name;
 
 export interface Reference {
   kind: string;
@@ -38,7 +50,7 @@ export function kindAt(path: string): Kind | undefined {
 /** Undefined for a kind without a page. */
 export function pageOf({ kind, namespace, name }: Reference, ...tab: string[]): string | undefined {
   const path = Object.hasOwn(KINDS, kind) && KINDS[kind as Kind].path;
-  return path ? link([path, ...(kind === "Node" ? [] : [namespace ?? ""]), name, ...tab]) : undefined;
+  return path ? link([path, ...(isClusterScoped(kind) ? [] : [namespace ?? ""]), name, ...tab]) : undefined;
 }
 
 export function ownerOf({ owner, namespace }: Item): Reference | undefined {

@@ -9,11 +9,17 @@ const LINE_CHARACTERS_MAX = 16_384;
 /** The interval between renders while output is arriving. */
 const PAUSE_MS = 80;
 
-export interface Line {
+interface Origin {
+  /** The sandbox or build step, in output that merges several. */
+  source?: string;
+  /** Unix milliseconds. */
+  time?: number;
+  isError?: boolean;
+}
+
+export interface Line extends Origin {
   id: number;
   text: string;
-  time?: string;
-  isError: boolean;
 }
 
 export class Lines {
@@ -22,17 +28,18 @@ export class Lines {
   #characters = 0;
   #lastId = 0;
   #timer = 0;
-  /** Standard output and standard error, each with its unfinished line. */
-  readonly #streams = [false, true].map(() => ({ decoder: new TextDecoder(), open: undefined as Line | undefined }));
+  /** Standard output and standard error of each source, with the unfinished line. */
+  readonly #streams = new Map<string, { decoder: TextDecoder; open?: Line }>();
 
-  push(data: Uint8Array, isError: boolean, endsLine = false, time?: string): void {
-    const stream = this.#streams[Number(isError)];
-    if (!stream) return;
+  push(data: Uint8Array, origin: Origin, endsLine = false): void {
+    const key = [origin.source, origin.isError].join();
+    const stream = this.#streams.get(key) ?? { decoder: new TextDecoder() };
+    this.#streams.set(key, stream);
     const parts = (stream.decoder.decode(data, { stream: !endsLine }) + (endsLine ? "\n" : "")).split("\n");
     parts.forEach((part, index) => {
       const isLast = index === parts.length - 1;
       if (isLast && !part) return;
-      if (!stream.open) this.#lines.push((stream.open = { id: ++this.#lastId, text: "", time, isError }));
+      if (!stream.open) this.#lines.push((stream.open = { id: ++this.#lastId, text: "", ...origin }));
       const text = isLast ? part : part.replace(/\r$/, "");
       stream.open.text += text;
       this.#characters += text.length;
@@ -42,6 +49,7 @@ export class Lines {
   }
 
   #publish(): void {
+    if (this.#lines[0]?.source) this.#lines.sort((a, b) => (a.time ?? 0) - (b.time ?? 0));
     let first = 0;
     while (
       first < this.#lines.length &&

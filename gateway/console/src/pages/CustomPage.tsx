@@ -2,13 +2,14 @@
 
 import { call } from "../api/http.ts";
 import { useLoad } from "../api/load.ts";
-import { useNamespace } from "../api/session.ts";
+import { useNamespace, useRights } from "../api/session.ts";
 import { useWatch, type Item } from "../api/watch.ts";
 import { Empty, Failure, Loading, Search, Title } from "../components/basics.tsx";
 import { Table, type Column } from "../components/Table.tsx";
 import { visible } from "../model/format.ts";
 import type { Kind } from "../model/kinds.ts";
 import { link, useParam } from "../router.ts";
+import { Editor } from "./object/Editor.tsx";
 import { Manifest } from "./object/Manifest.tsx";
 
 const TITLE = "Custom resources";
@@ -87,9 +88,25 @@ function Objects({ kind }: { kind: Kind }) {
 
 function Details({ kind, namespace, name }: { kind: Kind; namespace?: string; name: string }) {
   const { items, isLoaded, error } = useWatch([kind], { namespace, name });
+  const [isEditing, setEditing] = useParam("edit");
+  const can = useRights(namespace ?? "");
   if (error) return <Failure problem={error} />;
   if (!isLoaded) return <Loading />;
-  return items[0] ? <Manifest item={items[0]} /> : <Empty>This object does not exist. It may have been deleted.</Empty>;
+  const [item] = items;
+  if (!item) return <Empty>This object does not exist. It may have been deleted.</Empty>;
+  if (isEditing) return <Editor item={item} onClose={() => setEditing("")} />;
+  // A rule names the plural, and its API group separately.
+  const mayEdit = can?.("update", kind.replace(/\..*/, ""), name);
+  return (
+    <>
+      {mayEdit && (
+        <div class="buttons">
+          <button onClick={() => setEditing("1")}>Edit</button>
+        </div>
+      )}
+      <Manifest item={item} />
+    </>
+  );
 }
 
 interface Props<Row> {

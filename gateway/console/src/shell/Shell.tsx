@@ -8,14 +8,17 @@ import { Empty, Failure, Title } from "../components/basics.tsx";
 import { Icon, type IconName } from "../components/Icon.tsx";
 import { closeDialog } from "../components/overlays.tsx";
 import { visible } from "../model/format.ts";
-import { kindAt, KINDS } from "../model/kinds.ts";
+import { isClusterScoped, kindAt, KINDS } from "../model/kinds.ts";
 import { ApplyPage } from "../pages/ApplyPage.tsx";
 import { CustomPage } from "../pages/CustomPage.tsx";
+import { NodeImages } from "../pages/images/NodeImages.tsx";
 import { ListPage } from "../pages/lists/ListPage.tsx";
 import { LISTS } from "../pages/lists/lists.tsx";
+import { TenantNamespace } from "../pages/namespace/Namespace.tsx";
 import { ObjectPage } from "../pages/object/ObjectPage.tsx";
 import { Overview } from "../pages/overview/Overview.tsx";
 import { RunPage } from "../pages/RunPage.tsx";
+import { TokensPage, useTokenPermissions } from "../pages/tokens/TokensPage.tsx";
 import { link, usePath } from "../router.ts";
 import { useSignal } from "../signal.ts";
 import { isDark, toggleTheme } from "../theme.ts";
@@ -23,15 +26,25 @@ import { logOut } from "./Login.tsx";
 
 function Page({ path: [first, ...rest] }: { path: string[] }) {
   const [error] = useErrorBoundary() as [unknown, unknown];
+  const can = useRights("");
   if (error) return <Failure problem={{ ...problemOf(error), hint: "The console cannot show this page." }} />;
   if (!first) return <Overview />;
   if (first === "run") return <RunPage />;
   if (first === "apply") return <ApplyPage />;
   if (first === "custom") return <CustomPage path={rest} />;
+  if (first === "tokens") return <TokensPage />;
+  if (first === "namespaces" && !can?.("list", "namespaces")) return <TenantNamespace name={rest[0]} />;
   const list = LISTS.find((entry) => entry.path === first);
   const kind = kindAt(first);
-  if (list && rest.length === 0) return <ListPage list={list} />;
-  const [namespace = "", name, tab = ""] = kind === "Node" ? ["", ...rest] : rest;
+  if (list && rest.length === 0) {
+    return (
+      <>
+        <ListPage list={list} />
+        {first === "images" && <NodeImages />}
+      </>
+    );
+  }
+  const [namespace = "", name, tab = ""] = isClusterScoped(kind) ? ["", ...rest] : rest;
   if (kind && name) return <ObjectPage {...{ kind, namespace, name, tab }} />;
   return (
     <>
@@ -47,7 +60,7 @@ export function Shell() {
   const path = usePath();
   const main = useRef<HTMLElement>(null);
   // The tab is excluded, so that switching tabs keeps the page and the focus.
-  const page = path.slice(0, path[0] === "nodes" ? 2 : 3).join("/");
+  const page = path.slice(0, isClusterScoped(kindAt(path[0] ?? "")) ? 2 : 3).join("/");
   const shown = useRef(page);
   useLayoutEffect(() => {
     if (shown.current === page) return;
@@ -94,10 +107,14 @@ function Navigation({ first }: { first: string }) {
       {title}
     </a>
   );
-  const lists = LISTS.filter(({ kinds }) =>
-    kinds.some((listed) =>
-      (listed === "Node" ? inCluster : (inNamespace ?? inCluster))?.("list", KINDS[listed].resource),
-    ),
+  const hasTokens = useTokenPermissions().hasAny;
+  // Every user has a page for their own namespace.
+  const lists = LISTS.filter(
+    ({ path, kinds }) =>
+      path === "namespaces" ||
+      kinds.some((listed) =>
+        (listed === "Node" ? inCluster : (inNamespace ?? inCluster))?.("list", KINDS[listed].resource),
+      ),
   );
   return (
     <aside class="sidebar" aria-label="Console">
@@ -108,6 +125,7 @@ function Navigation({ first }: { first: string }) {
       <nav aria-label="Main">
         {entry("", "overview", "Overview")}
         {lists.map(({ path, title }) => entry(path, path, title))}
+        {hasTokens && entry("tokens", "tokens", "Tokens")}
         {entry("custom", "custom", "Custom resources")}
       </nav>
       <div class="account">
@@ -162,7 +180,7 @@ function NamespaceFilter() {
 function CreateButtons() {
   const fallback = useSession().namespace || "default";
   const can = useRights(useNamespace()[0] || fallback);
-  const resources = [...Object.values(KINDS).map((kind) => kind.resource), "configmaps", "secrets"];
+  const resources = Object.values(KINDS).map((kind) => kind.resource);
   return (
     <div class="buttons">
       {resources.some((resource) => can?.("patch", resource)) && (

@@ -14,6 +14,9 @@ export function apply(manifest: string): Promise<string> {
   return run(["apply", "-f", "-"], manifest);
 }
 
+/** Reads a field of an object by its JSONPath. */
+export const get = (object: string, path: string) => bossctl(`get ${object} -o`, `jsonpath={${path}}`);
+
 function run(args: string[], input: string): Promise<string> {
   return new Promise((resolve, reject) => {
     const child = execFile(PROGRAM, args, { maxBuffer: 1 << 28 }, (error, stdout) =>

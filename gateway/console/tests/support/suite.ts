@@ -1,6 +1,7 @@
 // The fixtures of every test file: the cluster that chaos-tests/tests/system/console.rs has started, `bossctl ui` and a
 // browser.
 
+import { readFile } from "node:fs/promises";
 import { after } from "node:test";
 import type { BrowserContextOptions, Locator, Page } from "playwright-core";
 import { bossctl, startUi } from "./bossctl.ts";
@@ -54,6 +55,19 @@ export async function logIn(page: Page, user: string): Promise<void> {
   await button(page, "Log out").waitFor();
 }
 
+/** Replaces text in the editor, and asks for the diff. */
+export async function review(page: Page, from: string, to: string): Promise<void> {
+  const editor = field(page, "Manifest");
+  await editor.fill((await editor.inputValue()).replace(from, to));
+  await button(page, "Review changes").click();
+}
+
+/** Clicks the control, and returns the file that it downloads. */
+export async function downloaded(control: Locator): Promise<Buffer> {
+  const [download] = await Promise.all([control.page().waitForEvent("download"), control.click()]);
+  return readFile(await download.path());
+}
+
 export const IMAGE = "localhost/shell";
 
 /** The spec of a pod that runs a shell script, in YAML's flow style. */
@@ -66,11 +80,11 @@ export function manifest(kind: string, metadata: string, rest: string): string {
   return `---\napiVersion: boss.dev/v1\nkind: ${kind}\nmetadata: {${metadata}}\n${rest}\n`;
 }
 
-export function deployment(name: string, script: string): string {
+export function deployment(name: string, script: string, namespace = "default"): string {
   const template = `{metadata: {labels: {app: ${name}}}, spec: ${podSpec(script)}}`;
   return manifest(
     "Deployment",
-    `name: ${name}`,
+    `name: ${name}, namespace: ${namespace}`,
     `spec: {selector: {matchLabels: {app: ${name}}}, template: ${template}}`,
   );
 }

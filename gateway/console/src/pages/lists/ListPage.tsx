@@ -1,19 +1,20 @@
 // A live list with a search, a filter by state, and sorting, all of which are in the URL.
 
 import { useMemo } from "preact/hooks";
-import { useNodeUsage } from "../../api/metrics.ts";
-import { useNamespace } from "../../api/session.ts";
+import { BulkActions } from "../../actions/BulkActions.tsx";
+import { useNamespace, useRights } from "../../api/session.ts";
 import type { Item } from "../../api/watch.ts";
 import { Empty, Failure, Loading, Search, Title } from "../../components/basics.tsx";
 import { sorted, Table } from "../../components/Table.tsx";
 import { count } from "../../model/format.ts";
 import { healthOf, memoized } from "../../model/health.ts";
+import { isClusterScoped, KINDS } from "../../model/kinds.ts";
 import { navigate, useParam, withQuery } from "../../router.ts";
 import type { List } from "./lists.tsx";
 import { useListed } from "./useListed.ts";
+import { useSelection } from "./useSelection.tsx";
 
 const STATES = { healthy: "ok", pending: "busy", problems: "bad", inactive: "idle" };
-const EVENT_STATES = { warnings: "bad", normal: "idle" };
 
 const searchText = memoized((item) => {
   const { label, cause } = healthOf(item);
@@ -27,13 +28,14 @@ const searchText = memoized((item) => {
 const isListed = (item: Item) => item.kind !== "ReplicaSet" || !item.owner;
 
 export function ListPage({ list }: { list: List }) {
-  const [namespace] = useNamespace();
+  const [filter] = useNamespace();
+  const namespace = isClusterScoped(list.kinds[0]) ? "" : filter;
+  const can = useRights(namespace);
   const [query, setQuery] = useParam("q");
   const [state, setState] = useParam("state");
   const [chosenSort, setSort] = useParam("sort");
   const { items, isLoaded, isAllowed, error } = useListed(list.kinds, { namespace });
-  const usage = useNodeUsage(list.path === "nodes");
-  const columns = useMemo(() => list.columns(usage), [list, usage]);
+  const columns = list.useColumns();
   const sort = chosenSort || list.sort;
   const all = useMemo(() => sorted(items.filter(isListed), columns, sort), [items, columns, sort]);
   const found = useMemo(() => {
@@ -41,12 +43,16 @@ export function ListPage({ list }: { list: List }) {
     return words.length === 0 ? all : all.filter((item) => words.every((word) => searchText(item).includes(word)));
   }, [all, query]);
 
-  const states: Record<string, string> = list.path === "events" ? EVENT_STATES : STATES;
+  const states: Record<string, string> = list.states ?? STATES;
   const inState = (name: string) =>
     states[name] ? found.filter((item) => healthOf(item).tone === states[name]) : found;
   const rows = inState(state);
+  const selection = useSelection(rows);
+  const isSelectable =
+    !list.hasNoSelection &&
+    list.kinds.some((kind) => ["patch", "update", "delete"].some((verb) => can?.(verb, KINDS[kind].resource)));
   const noun = list.title.toLowerCase();
-  const scope = namespace && list.path !== "nodes" ? ` in the namespace ${namespace}` : "";
+  const scope = namespace ? ` in the namespace ${namespace}` : "";
   const body = () => {
     if (!isAllowed) return <Empty>{`You may not list ${noun}${scope}.`}</Empty>;
     if (!isLoaded) return <Loading />;
@@ -57,7 +63,7 @@ export function ListPage({ list }: { list: List }) {
         <Table
           view={key}
           label={list.title}
-          columns={shown}
+          columns={isSelectable ? [selection.column, ...shown] : shown}
           rows={rows}
           keyOf={(item) => item.uid}
           sort={sort}
@@ -79,7 +85,12 @@ export function ListPage({ list }: { list: List }) {
   };
   return (
     <>
-      <Title>{list.title}</Title>
+      <div class="heading">
+        <Title>{list.title}</Title>
+        {can && selection.items.length > 0 && (
+          <BulkActions items={selection.items} can={can} onClear={selection.clear} />
+        )}
+      </div>
       <div class="toolbar">
         <Search label={`Search ${noun}`} value={query} onInput={setQuery} />
         <div class="segments" role="group" aria-label="State">

@@ -2,13 +2,13 @@
 
 import { useRights } from "../../api/session.ts";
 import { useWatch, type Selection, type Watched } from "../../api/watch.ts";
-import { KINDS, type Kind } from "../../model/kinds.ts";
+import { isClusterScoped, KINDS, type Kind } from "../../model/kinds.ts";
 
 export function useListed<T = unknown>(kinds: Kind[], selection: Selection = {}): Watched<T> & { isAllowed: boolean } {
   const inCluster = useRights("");
   const inNamespace = useRights(selection.namespace ?? "");
   const allowed = kinds.filter((kind) => {
-    const can = kind === "Node" ? inCluster : (inNamespace ?? inCluster);
+    const can = isClusterScoped(kind) ? inCluster : (inNamespace ?? inCluster);
     return can?.("list", KINDS[kind].resource) && can("watch", KINDS[kind].resource);
   });
   const watched = useWatch<T>(allowed, selection);

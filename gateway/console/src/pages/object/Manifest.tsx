@@ -1,10 +1,10 @@
-// An object as YAML, as `bossctl get -o yaml` prints it.
+// An object as YAML, as `bossctl get -o yaml` prints it, but without the values of a Secret.
 
 import { call } from "../../api/http.ts";
 import { useLoad } from "../../api/load.ts";
 import type { Item } from "../../api/watch.ts";
 import { Code, Failure, Loading } from "../../components/basics.tsx";
-import { toast, toastFailure } from "../../components/overlays.tsx";
+import { copy } from "../../components/overlays.tsx";
 import { visible } from "../../model/format.ts";
 
 function highlight(line: string) {
@@ -16,15 +16,10 @@ export function Manifest({ item }: { item: Item }) {
   const key = { kind: item.kind, namespace: item.namespace, name: item.name };
   const { data, error } = useLoad(key, () => call<{ yaml: string }>("manifest", key), { version: item });
   if (!data) return error ? <Failure problem={error} /> : <Loading />;
-  const copy = () =>
-    void navigator.clipboard.writeText(data.yaml).then(
-      () => toast("Copied the manifest"),
-      (thrown) => toastFailure("Cannot copy", thrown),
-    );
   return (
     <div class="card fill">
       <div class="toolbar">
-        <button onClick={copy}>Copy</button>
+        <button onClick={() => copy(data.yaml, "the manifest")}>Copy</button>
       </div>
       <Code label="YAML">{visible(data.yaml).trimEnd().split("\n").map(highlight)}</Code>
     </div>

@@ -5,23 +5,29 @@ import { ActionButtons } from "../../actions/Actions.tsx";
 import { useRights, type Can } from "../../api/session.ts";
 import type { Pod } from "../../api/types.ts";
 import { useWatch, type Item } from "../../api/watch.ts";
+import { UsageCharts } from "../../charts/UsageCharts.tsx";
 import { Empty, Failure, Loading, Status, Title } from "../../components/basics.tsx";
 import { Icon } from "../../components/Icon.tsx";
 import { visible } from "../../model/format.ts";
 import { healthOf } from "../../model/health.ts";
-import { KINDS, pageOf, type Kind } from "../../model/kinds.ts";
-import { link } from "../../router.ts";
+import { KINDS, pageOf, titleOf, type Kind } from "../../model/kinds.ts";
+import { link, navigate } from "../../router.ts";
+import { BuildLogs } from "../images/Build.tsx";
 import { LISTS } from "../lists/lists.tsx";
+import { Logs } from "../logs/Logs.tsx";
+import { ReplicaLogs } from "../logs/ReplicaLogs.tsx";
 import { Commands } from "../sandbox/Commands.tsx";
 import { Egress } from "../sandbox/Egress.tsx";
 import { Files } from "../sandbox/Files.tsx";
 import { InContainer } from "../sandbox/InContainer.tsx";
-import { Logs } from "../sandbox/Logs.tsx";
 import { SandboxSummary } from "../sandbox/SandboxSummary.tsx";
 import { Terminal } from "../sandbox/Terminal.tsx";
 import { Audit } from "./Audit.tsx";
+import { Editor } from "./Editor.tsx";
 import { Manifest } from "./Manifest.tsx";
 import { Summary } from "./Summary.tsx";
+
+const REPLICATED: Kind[] = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Job", "Service"];
 
 interface Props {
   kind: Kind;
@@ -35,6 +41,10 @@ function tabsOf(item: Item, can: Can, canReadAudit: boolean): Map<string, VNode>
   const pod = item.kind === "Pod" && (item as Item<Pod>);
   const tabs = new Map([["", pod ? <SandboxSummary item={pod} /> : <Summary item={item} />]]);
   if (pod && can("get", "pods/log", item.name)) tabs.set("logs", <InContainer item={pod} tab={Logs} />);
+  if (can("get", "pods/log")) {
+    if (REPLICATED.includes(item.kind)) tabs.set("logs", <ReplicaLogs key={item.uid} item={item} />);
+    if (item.kind === "Build") tabs.set("logs", <BuildLogs key={item.uid} item={item} />);
+  }
   if (pod && can("create", "pods/exec", item.name)) {
     tabs.set("terminal", <InContainer item={pod} tab={Terminal} />);
     tabs.set("commands", <InContainer item={pod} tab={Commands} />);
@@ -43,6 +53,7 @@ function tabsOf(item: Item, can: Can, canReadAudit: boolean): Map<string, VNode>
   if (pod && (pod.object as Pod).spec?.network?.mode === "nat" && can("get", "pods/log", item.name)) {
     tabs.set("egress", <InContainer item={pod} tab={Egress} />);
   }
+  if (item.kind === "Node" || (pod && item.cells.NODE)) tabs.set("usage", <UsageCharts item={item} showsAll />);
   tabs.set("manifest", <Manifest item={item} />);
   if (canReadAudit) tabs.set("audit", <Audit of={item} />);
   return tabs;
@@ -59,6 +70,7 @@ export function ObjectPage({ kind, namespace, name, tab }: Props) {
   const body = () => {
     if (error) return <Failure problem={error} />;
     if (!isLoaded || !can) return <Loading />;
+    if (item && tab === "edit") return <Editor item={item} onClose={() => navigate(pageOf(item, "manifest") ?? "")} />;
     if (tabs) return tabs.get(tab) ?? <Empty>This tab does not exist, or you lack permission to use it.</Empty>;
     return (
       <>
@@ -77,7 +89,7 @@ export function ObjectPage({ kind, namespace, name, tab }: Props) {
             {list === "workloads" && <span>{kind}</span>}
           </p>
           <div class="title">
-            <Title>{visible(name)}</Title>
+            <Title>{visible(item ? titleOf(item) : name)}</Title>
             <span role="status">{health && <Status {...health} />}</span>
           </div>
         </div>
@@ -92,7 +104,11 @@ export function ObjectPage({ kind, namespace, name, tab }: Props) {
       {tabs && (
         <nav class="tabs" aria-label={`This ${noun}`}>
           {[...tabs.keys()].map((path) => (
-            <a key={path} href={pageOf(item, ...(path ? [path] : []))} aria-current={path === tab ? "page" : undefined}>
+            <a
+              key={path}
+              href={pageOf(item, ...(path ? [path] : []))}
+              aria-current={path === (tab === "edit" ? "manifest" : tab) ? "page" : undefined}
+            >
               {path ? path.charAt(0).toUpperCase() + path.slice(1) : "Summary"}
             </a>
           ))}

@@ -1,16 +1,33 @@
 // The first tab of every kind but pods.
 
-import type { Claim, Node, Pool, Resource, Service, Snapshot, Workload } from "../../api/types.ts";
+import type {
+  Build,
+  Claim,
+  Configuration,
+  Ingress,
+  Node,
+  Pool,
+  Resource,
+  Service,
+  Snapshot,
+  Workload,
+} from "../../api/types.ts";
 import type { Item } from "../../api/watch.ts";
 import { Age, Card, Empty, Facts, Loading, ObjectLink, Status, Tags, type FactList } from "../../components/basics.tsx";
 import { sorted, Table } from "../../components/Table.tsx";
-import { UsageCharts } from "../../components/UsageCharts.tsx";
+import { UsageCharts } from "../../charts/UsageCharts.tsx";
 import { bytes, count, millis, quantity, unixSeconds, visible } from "../../model/format.ts";
 import { healthOf, progress } from "../../model/health.ts";
 import { ownerOf } from "../../model/kinds.ts";
-import { imagesOf, POD_COLUMNS, portsOf, WORKLOAD_COLUMNS } from "../lists/lists.tsx";
+import { membership } from "../../model/members.ts";
+import { BuildSteps } from "../images/Build.tsx";
+import { imagesOf, POD_COLUMNS, portsOf, WORKLOAD_COLUMNS } from "../lists/columns.tsx";
 import { useListed } from "../lists/useListed.ts";
+import { NamespaceResources } from "../namespace/Namespace.tsx";
+import { Quotas } from "../namespace/quotas.tsx";
+import { Data } from "./Data.tsx";
 import { Events } from "./Events.tsx";
+import { Routes } from "./Routes.tsx";
 
 const pairs = (labels: Record<string, string> = {}) => Object.entries(labels).map((pair) => pair.join("="));
 const tags = (values: string[] = []) => values.length > 0 && <Tags values={values} />;
@@ -73,6 +90,35 @@ function factsOf(item: Item): FactList {
       const Claimed = status?.claimed ?? 0;
       return { Ready, Claimed, Minimum: spec?.min, Maximum: spec?.max, Images: imagesOf(item.object as Workload) };
     }
+    case "ConfigMap":
+    case "Secret": {
+      const { type, immutable } = item.object as Configuration;
+      return { Type: type, Immutable: immutable && "Yes" };
+    }
+    case "Ingress": {
+      const certificates = (item.object as Ingress).spec?.tls?.map(
+        ({ hosts = ["all hosts"], secretName = "no Secret" }) => `${hosts.join(", ")}: ${secretName}`,
+      );
+      return { Class: item.cells.CLASS, Address: item.cells.ADDRESS, TLS: tags(certificates) };
+    }
+    case "ImageTag":
+      return {
+        Snapshot: (
+          <ObjectLink to={{ kind: "PodSnapshot", namespace: item.namespace, name: item.cells.SNAPSHOT ?? "" }} />
+        ),
+      };
+    case "Build": {
+      const { spec, status } = item.object as Build;
+      return {
+        Tags: tags(spec?.tags),
+        Digest: status?.digest,
+        "Failed at line": status?.line,
+        "Debug image": status?.debugImage,
+      };
+    }
+    case "Namespace":
+    case "ResourceQuota":
+      return {};
     default: {
       const { spec, status } = item.object as Workload;
       const last = status?.lastScheduleTime;
@@ -83,27 +129,6 @@ function factsOf(item: Item): FactList {
         Images: imagesOf(item.object as Workload),
       };
     }
-  }
-}
-
-/** Returns a predicate for the object's pods, or for the Jobs of a CronJob. */
-function membership({ kind, name, object }: Item): ((member: Item) => boolean) | undefined {
-  switch (kind) {
-    case "PersistentVolumeClaim":
-    case "PodSnapshot":
-      return undefined;
-    case "Node":
-      return (pod) => pod.cells.NODE === name;
-    case "SandboxPool":
-      return (pod) => pod.owner === `${kind}/${name}` || pod.labels["boss.dev/pool"] === name;
-    case "Service": {
-      const selector = Object.entries((object as Service).spec?.selector ?? {});
-      return (pod) => selector.length > 0 && selector.every(([key, value]) => pod.labels[key] === value);
-    }
-    case "Deployment":
-      return (pod) => pod.owner?.replace(/-[^-]*$/, "") === `ReplicaSet/${name}`;
-    default:
-      return (member) => member.owner === `${kind}/${name}`;
   }
 }
 
@@ -158,6 +183,25 @@ function Conditions({ object }: { object: Resource }) {
   );
 }
 
+/** The cards that only one kind has. */
+function Contents({ item }: { item: Item }) {
+  switch (item.kind) {
+    case "ConfigMap":
+    case "Secret":
+      return <Data item={item as Item<Configuration>} />;
+    case "Ingress":
+      return <Routes item={item as Item<Ingress>} />;
+    case "Build":
+      return <BuildSteps item={item as Item<Build>} />;
+    case "Namespace":
+      return <NamespaceResources namespace={item.name} />;
+    case "ResourceQuota":
+      return <Quotas namespace={item.namespace} name={item.name} />;
+    default:
+      return null;
+  }
+}
+
 export function Summary({ item }: { item: Item }) {
   const node = item.kind === "Node" && (item.object as Node);
   const total = (node && node.status?.allocatable) || {};
@@ -173,6 +217,7 @@ export function Summary({ item }: { item: Item }) {
         </Card>
         {node ? <Providers node={node} /> : <Conditions object={item.object as Resource} />}
       </div>
+      <Contents item={item} />
       {belongs && <Members item={item} belongs={belongs} />}
       <Events item={item} />
     </>

@@ -14,7 +14,7 @@ import { WORKLOADS } from "../../model/kinds.ts";
 import { controlPlaneProblems, objectProblems } from "../../model/problems.ts";
 import { link } from "../../router.ts";
 import { useSignal } from "../../signal.ts";
-import { nodeColumns, poolFill } from "../lists/lists.tsx";
+import { nodeColumns, poolFill } from "../lists/columns.tsx";
 import { useListed } from "../lists/useListed.ts";
 import { Problems } from "./Problems.tsx";
 
@@ -28,7 +28,7 @@ export function Overview() {
   const nodes = useListed(["Node"]);
   const pools = useListed<Pool>(["SandboxPool"], { namespace });
   const workloads = useListed(WORKLOADS, { namespace });
-  const others = useListed(["Service", "PersistentVolumeClaim", "PodSnapshot"], { namespace });
+  const others = useListed(["Service", "Ingress", "PersistentVolumeClaim", "PodSnapshot"], { namespace });
   const canReadCluster = !!useRights("")?.("get", "/cluster/status");
   const cluster = useLoad(canReadCluster, () => call<ClusterStatus>("cluster"), { everyMs: 2000 });
 

@@ -114,7 +114,7 @@ function CommandOutput({ target, command, onFinish }: { target: Target; command:
       followCommand(target, command.id, replayOffset(command), {
         onProblem,
         onData: ({ data, stderr, lost, finished }) => {
-          if (data) lines.push(fromBase64(data), !!stderr);
+          if (data) lines.push(fromBase64(data), { isError: !!stderr });
           if (lost) setTruncated(true);
           if (finished && command.state === "RUNNING") onFinish();
         },

@@ -7,7 +7,7 @@ import type { Container, Pod } from "../../api/types.ts";
 import type { Item } from "../../api/watch.ts";
 import { Age, Card, Facts, ObjectLink, Status } from "../../components/basics.tsx";
 import { Icon } from "../../components/Icon.tsx";
-import { UsageCharts } from "../../components/UsageCharts.tsx";
+import { UsageCharts } from "../../charts/UsageCharts.tsx";
 import { duration, plural, quantity, unixSeconds, visible } from "../../model/format.ts";
 import type { Health } from "../../model/health.ts";
 import { acceptsCommands, containersOf } from "../../model/pod.ts";
