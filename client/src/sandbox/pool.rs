@@ -95,7 +95,9 @@ impl Sandbox {
             request_id: request.request_id.clone().or(Some(id)),
             ..request.clone()
         };
-        let send = |channel, request| async move { PoolsClient::new(channel).claim(request).await };
+        let send = |channel, request| async move {
+            Box::pin(PoolsClient::new(channel).claim(request)).await
+        };
         let response = client.write(build_request, send).await?;
         client.observe_revision(response.revision);
         let claimed = response.pods.into_iter().map(|pod| Claimed {
