@@ -24,7 +24,7 @@ pub use self::{
     reference::{Becomes, Row, kinds, messages, rows, what_becomes},
     roles_and_quotas::quota_name,
 };
-use crate::{API_VERSION, custom, features, kind::Kind, manifest, references, released};
+use crate::{API_VERSION, custom, features, kind::Kind, manifest, references, schema};
 
 /// An error that lists the fields of a manifest that are unsupported and cannot safely be dropped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -165,7 +165,7 @@ fn adapt_message(message: &str, value: &mut Value, path: &str, report: &mut Conv
     reshape(message, fields, path, report);
     fields.retain(|name, value| {
         let field_path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        match (rules.foreign.get(name), released::message_of(message, name)) {
+        match (rules.foreign.get(name), schema::message_of(message, name)) {
             (None, Some(Some(inner))) => adapt_value(inner, value, &field_path, report),
             (None, Some(None)) if value.is_number() && is_int_or_string(rules, name) => {
                 *value = value.to_string().into();

@@ -71,13 +71,6 @@ pub fn without_newer_fields(object: &Object, version: u32) -> Object {
     Object::decode(&*known_bytes).unwrap_or_default()
 }
 
-/// Looks up a field by its name in manifests. Returns `None` if there is no such field,
-/// `Some(None)` for a scalar, and otherwise the name of its message type.
-pub(crate) fn message_of(message: &str, field: &str) -> Option<Option<&'static str>> {
-    let descriptor = MESSAGES.get(message)?.values().find(|candidate| candidate.name == field)?;
-    Some(descriptor.message.as_deref())
-}
-
 /// Returns the newer fields and values, and the object's encoding without the newer fields.
 fn split(object: &Object, version: u32) -> (VersionFilter, Vec<u8>) {
     let mut known_bytes = Vec::new();

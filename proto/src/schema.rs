@@ -91,6 +91,16 @@ pub fn of_kind(kind: Kind) -> Option<&'static Message> {
     message(kind.as_str())
 }
 
+/// Looks up a field by its name in manifests. Returns `None` if there is no such field,
+/// `Some(None)` for a scalar or a map, and otherwise the name of its message type.
+pub(crate) fn message_of(parent: &str, name: &str) -> Option<Option<&'static str>> {
+    let field = message(parent)?.fields.iter().find(|field| field.name == name)?;
+    Some(match &field.of {
+        Type::Message(inner) if field.shape != Shape::Map => Some(inner.as_str()),
+        _ => None,
+    })
+}
+
 impl Message {
     /// Returns the field with this JSON or .proto name.
     #[must_use]

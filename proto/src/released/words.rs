@@ -5,7 +5,7 @@
 //! introduced. The first line of a field also applies to all earlier versions. A value that is on
 //! no line needs [`NEWEST`], and gets its line when that version is released.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use super::NEWEST;
 
@@ -18,7 +18,8 @@ pub(crate) struct ReleasedValues(BTreeMap<&'static str, u32>);
 impl ReleasedValues {
     /// Returns the released values of a field, given its name in manifests.
     pub(crate) fn for_field(message: &str, field: &str) -> Self {
-        let lines = lines().filter(|line| (line.message, line.field) == (message, field));
+        static LINES: LazyLock<Vec<Line>> = LazyLock::new(|| lines().collect());
+        let lines = LINES.iter().filter(|line| line.message == message && line.field == field);
         let values = lines.enumerate().flat_map(|(index, line)| {
             let since = if index == 0 { 0 } else { line.version };
             line.values.split(' ').map(move |value| (value, since))
@@ -59,11 +60,7 @@ mod tests {
     fn every_line_names_a_field_of_a_released_version() {
         assert_eq!(lines().count(), RELEASED.lines().count());
         for Line { version, message, field, .. } in lines() {
-            assert_eq!(
-                crate::released::message_of(message, field),
-                Some(None),
-                "{message}.{field}"
-            );
+            assert_eq!(crate::schema::message_of(message, field), Some(None), "{message}.{field}");
             assert!(version < NEWEST, "{message}.{field}");
         }
     }
