@@ -34,6 +34,7 @@ mod network_policies;
 mod node_restriction;
 mod owners;
 pub(crate) mod phases;
+mod pid_one;
 mod pod_phase;
 mod pod_security;
 mod pod_times;

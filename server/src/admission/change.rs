@@ -120,7 +120,7 @@ impl Change {
 
         handler(object)?.prepare(&request, &mut report)?;
         if self.is_from_kubernetes {
-            defaults::kubernetes::fill(old, object, context.has_service_links());
+            context.fill_kubernetes_defaults(&key.namespace, old, object);
         }
         context.check_snapshot_images(old, object)?;
 

@@ -10,7 +10,7 @@ use boss_proto::{
 
 /// The built-in container provider, the only one that supports host devices and named seccomp
 /// profiles.
-const NATIVE_PROVIDER: &str = "container";
+pub(super) const NATIVE_PROVIDER: &str = "container";
 
 /// Returns the pod's unimplemented fields. The value is included if other values are supported.
 pub(super) fn fields(spec: &PodSpec) -> Vec<String> {

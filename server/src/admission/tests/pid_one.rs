@@ -91,6 +91,15 @@ fn an_unchanged_manifest_changes_nothing_whichever_release_has_stored_it() {
 }
 
 #[test]
+fn a_template_for_another_runtime_keeps_its_init_when_it_is_applied_again() {
+    let text = DEPLOYMENT.replace("initContainers", "runtimeClassName: gvisor, initContainers");
+    let stored = admitted_object(None, apply_object(&parse_manifest(&text)));
+    assert_eq!(init_flags(&stored), WITH_INIT);
+    let applied = admitted_object(Some(&stored), apply_object(&parse_manifest(&text)));
+    assert_eq!(applied.template(), stored.template());
+}
+
+#[test]
 fn a_stored_template_gets_the_default_only_with_a_rollout() {
     let stored = stored_by_previous_release(DEPLOYMENT);
     let applied = |text: String| {

@@ -113,6 +113,24 @@ fn a_pod_gets_only_the_provider_that_it_requests() {
 }
 
 #[test]
+fn a_kubernetes_manifest_keeps_the_init_of_a_provider_that_always_has_one() {
+    let view = cluster();
+    for (namespace, spec, expected) in [
+        ("default", "", Some(false)),
+        ("default", "runtimeClassName: gvisor", None),
+        ("default", "runtimeClassName: docker", None),
+        ("strict", "", None),
+    ] {
+        let pod = web_pod(namespace, spec).replace("{image", "{name: web, image");
+        let object = manifest::from_yaml(&format!("apiVersion: v1\n{pod}")).unwrap().pop();
+        let request = v1::CreateRequest { object, ..Default::default() };
+        let created = proposed_object(write(&view, Write::Create(request)).unwrap());
+        let stored = boss_proto::references::spec_of(&created).unwrap();
+        assert_eq!(stored.containers[0].init, expected, "{namespace} {spec}");
+    }
+}
+
+#[test]
 fn an_isolation_alone_gets_the_fastest_class_and_the_binding_explains_it() {
     let view = registry(&format!("{CLUSTER}{}", RUNTIMES.replace("900000", "100")));
     let (_, pod) =
