@@ -12,9 +12,10 @@ use super::{
     history::History,
     interfaces::Interfaces,
     rates,
-    sample::{NodeSample, PodSample},
+    sample::{ContainerInfo, NodeSample, PodSample},
+    sampler::needs_guest,
 };
-use crate::network::Networks;
+use crate::{agent::sandbox::Sandbox, network::Networks, runtime::guest::Usage};
 
 /// The recorded usage. Clones share it.
 #[derive(Clone, Default)]
@@ -62,6 +63,21 @@ impl UsageRecorder {
     pub(crate) fn node_history(&self, seconds: u32) -> Vec<v1::UsageSample> {
         let state = self.lock();
         state.node_history.since(state.unix_seconds.saturating_sub(seconds.into()))
+    }
+
+    /// Returns the namespace and pod name of a sampled container, without reading its files.
+    pub(crate) fn pod_name(&self, sandbox: &Sandbox) -> Option<(String, String)> {
+        let pod = self.latest(&sandbox.id.pod_uid())?;
+        let info = &pod.container(&sandbox.id)?.info;
+        Some((info.namespace.clone(), info.pod.clone()))
+    }
+
+    /// Reads the current usage of a running container whose counters the sampler has located on the
+    /// host. Blocks.
+    pub(crate) fn read_located(&self, sandbox: &Sandbox) -> Option<Usage> {
+        let pod = self.latest(&sandbox.id.pod_uid()).filter(|_| !needs_guest(sandbox))?;
+        let previous = pod.container(&sandbox.id)?;
+        ContainerInfo::load(sandbox, Some(previous))?.reader.read(Some(&previous.usage))
     }
 
     /// Reads the current network counters.

@@ -18,6 +18,8 @@ use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex};
 const TICK: Duration = Duration::from_secs(5);
 /// The interval for everything else, in ticks.
 const TICKS_PER_SAMPLE: u64 = 3;
+/// With more pods than this, both intervals double, which keeps the cost within its budget.
+const FULL_RATE_PODS_MAX: usize = 500;
 /// A guest that takes longer to respond is left out.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of guests that are queried concurrently.
@@ -35,11 +37,16 @@ pub(super) struct Sampler {
 impl Sampler {
     /// Samples the node, and the pods that the host's kernel accounts for, in one blocking task.
     pub(super) async fn run_host(self) {
+        let mut pod_count = 0;
         let mut ticks = ticks();
         for tick in 0_u64.. {
             ticks.tick().await;
+            if pod_count > FULL_RATE_PODS_MAX {
+                ticks.tick().await;
+            }
             let began = self.clock.monotonic();
             let mut pods = self.index.latest_by_pod(|_| true);
+            pod_count = pods.len();
             self.index.usage.expire(self.clock.unix_seconds(), |uid| pods.contains_key(uid));
             pods.retain(|uid, sandboxes| {
                 !sandboxes.iter().any(needs_guest) && self.is_due(uid, tick)
@@ -138,7 +145,7 @@ fn samples_all(tick: u64) -> bool {
 }
 
 /// Whether only the guest knows the sandbox's CPU time and memory.
-fn needs_guest(sandbox: &Sandbox) -> bool {
+pub(super) fn needs_guest(sandbox: &Sandbox) -> bool {
     match sandbox.runtime.description().class() {
         SandboxClass::Process | SandboxClass::Container | SandboxClass::Wasm => false,
         SandboxClass::Microvm | SandboxClass::Vm | SandboxClass::Remote => true,

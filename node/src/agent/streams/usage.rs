@@ -135,14 +135,17 @@ impl UsageStream {
         let mut containers = Vec::new();
         let uid = &self.request.pod_uid;
         for sandbox in sandboxes.iter().filter(|sandbox| uid.is_empty() || sandbox.id.uid == *uid) {
-            let Some(spec) =
-                sandbox.runtime.inspect(&sandbox.id).ok().and_then(|record| record.spec)
+            let from_files = || {
+                let spec = sandbox.runtime.inspect(&sandbox.id).ok()?.spec?;
+                Some((spec.namespace, spec.name))
+            };
+            let Some((namespace, pod)) = self.index.usage.pod_name(sandbox).or_else(from_files)
             else {
                 continue;
             };
-            if self.request.namespace.is_empty() || self.request.namespace == spec.namespace {
+            if self.request.namespace.is_empty() || self.request.namespace == namespace {
                 let sandbox = sandbox.clone();
-                containers.push(Container { namespace: spec.namespace, pod: spec.name, sandbox });
+                containers.push(Container { namespace, pod, sandbox });
             }
         }
         containers
@@ -153,7 +156,7 @@ impl UsageStream {
         let interfaces = self.index.usage.interfaces().await;
         let requests: Vec<_> = containers
             .iter()
-            .map(|container| sample_sandbox(&container.sandbox, &interfaces))
+            .map(|container| self.sample_sandbox(&container.sandbox, &interfaces))
             .collect();
         let results: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENCY).collect().await;
         let mut samples: Samples = results.into_iter().flatten().collect();
@@ -162,6 +165,26 @@ impl UsageStream {
             samples.insert(Source::Node, Sample { at: Instant::now(), usage });
         }
         Ok(samples)
+    }
+
+    async fn sample_sandbox(
+        &self,
+        sandbox: &Sandbox,
+        interfaces: &Interfaces,
+    ) -> Option<(Source, Sample)> {
+        let read = {
+            let recorder = self.index.usage.clone();
+            let sandbox = sandbox.clone();
+            move || recorder.read_located(&sandbox)
+        };
+        let mut usage = match tokio::task::spawn_blocking(read).await.ok()? {
+            Some(usage) => usage,
+            None => {
+                tokio::time::timeout(GUEST_TIMEOUT, sandbox.guest().usage()).await.ok()?.ok()?
+            }
+        };
+        interfaces.fill_pod(sandbox, &mut usage);
+        Some((Source::Sandbox(sandbox.id.clone()), Sample { at: Instant::now(), usage }))
     }
 }
 
@@ -189,13 +212,6 @@ impl UsageHistory {
         });
         *history = latest.collect();
     }
-}
-
-async fn sample_sandbox(sandbox: &Sandbox, interfaces: &Interfaces) -> Option<(Source, Sample)> {
-    let mut usage =
-        tokio::time::timeout(GUEST_TIMEOUT, sandbox.guest().usage()).await.ok()?.ok()?;
-    interfaces.fill_pod(sandbox, &mut usage);
-    Some((Source::Sandbox(sandbox.id.clone()), Sample { at: Instant::now(), usage }))
 }
 
 fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1::UsageResponse {
