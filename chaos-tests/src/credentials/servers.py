@@ -8,6 +8,7 @@ import hashlib
 import http.server
 import json
 import os
+import queue
 import select
 import socket
 import socketserver
@@ -24,6 +25,7 @@ TLS.load_cert_chain("server.pem")
 answered: set[bytes] = set()
 tunnels: list[str] = []
 next_event = threading.Semaphore(0)
+upload_states: queue.Queue[bytes] = queue.Queue()
 
 
 class Dns(socketserver.BaseRequestHandler):
@@ -69,6 +71,9 @@ class Https(http.server.BaseHTTPRequestHandler):
         return body
 
     def do_GET(self) -> None:
+        if self.path == "/upload":
+            self.upload()
+            return
         body = self.read_body()
         authorization = self.headers.get("Authorization", "")
         if self.path.startswith("/private/"):
@@ -82,6 +87,11 @@ class Https(http.server.BaseHTTPRequestHandler):
         elif self.path == "/next-event":
             next_event.release()
             self.reply(200, b"", {})
+        elif self.path == "/upload-state":
+            self.reply(200, upload_states.get(), {})
+        elif self.path == "/trailer":
+            head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: echo\r\n\r\n"
+            self.wfile.write(f"{head}0\r\necho: {authorization}\r\n\r\n".encode())
         elif self.path == "/gigabyte":
             self.reply(200, b"", {"Content-Length": str(1 << 30)})
             for _ in range(1 << 10):
@@ -93,6 +103,16 @@ class Https(http.server.BaseHTTPRequestHandler):
             self.reply(200, json.dumps(headers | {"body": body.decode(), "tunnels": " ".join(tunnels)}).encode(), {})
 
     do_POST = do_PUT = do_GET
+
+    def upload(self) -> None:
+        """Responds at once, as a streaming API does, and reports how the request's body ends."""
+        self.reply(200, b"", {"Content-Length": "1"})
+        self.close_connection = True
+        upload_states.put(b"started")
+        try:
+            upload_states.put(b"complete: " + self.read_body())
+        except (OSError, ValueError):
+            upload_states.put(b"aborted")
 
     def websocket(self, message: str) -> None:
         key = self.headers["Sec-WebSocket-Key"] + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"

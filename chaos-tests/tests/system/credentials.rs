@@ -72,8 +72,8 @@ fn a_value_reaches_only_its_hosts_and_never_the_sandbox() {
         let visible = fixture.shell("box", "env; grep -rIh '' /etc /usr/local").await;
         assert!(visible.contains("KEY=boss-placeholder-"));
         assert!(!visible.contains(VALUE) && !visible.contains("PRIVATE KEY-"));
-        evaluate(&fixture, "box", "check_injection(), check_scope(), check_other_destinations()")
-            .await;
+        let checks = "check_injection(), check_scope(), check_other_destinations(), check_bodies()";
+        evaluate(&fixture, "box", checks).await;
         assert!(!fixture.cluster.log_of(fixture.cluster.node_name(0)).contains(VALUE));
 
         fixture.set_secret("api", json!({"key": "the-second-value\n"})).await;

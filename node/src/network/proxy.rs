@@ -4,6 +4,7 @@
 //! Connections reach it by TPROXY, which keeps their destination, so the pod's egress list and
 //! NetworkPolicies filter them as usual. The proxy then connects to that same destination.
 
+mod body;
 pub(crate) mod ca;
 pub(crate) mod config;
 mod connection;

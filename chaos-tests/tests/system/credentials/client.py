@@ -14,6 +14,10 @@ TLS = ssl.create_default_context()
 TLS.verify_flags |= ssl.VERIFY_X509_STRICT
 # Verification with the servers' own CA proves that a connection is not intercepted.
 END_TO_END = ssl.create_default_context(cadata=sys.argv[2])
+# The frame types, flags and error code of HTTP/2.
+DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
+END_STREAM, END_HEADERS = 1, 4
+NO_ERROR = bytes(4)
 
 
 def connect(host: str, via: str = "", port: int = 443) -> http.client.HTTPConnection:
@@ -88,6 +92,36 @@ def check_other_destinations() -> None:
     # This server has a valid certificate for nginx.test, which resolves elsewhere.
     check_refused(send(connect("nginx.test", via="api.test")), 403, "does not resolve")
     check_refused(send(connect("untrusted.test")), 502, "certificate")
+
+
+def frame(kind: int, flags: int, payload: bytes, stream: int = 1) -> bytes:
+    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+
+
+def upload_over_http2(method: str, last_frame: bytes) -> bytes:
+    """Sends a body of unknown length, and returns what the server reports about it."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(os.environ["NODE_EXTRA_CA_CERTS"])
+    context.set_alpn_protocols(["h2"])
+    fields = {":method": method, ":scheme": "https", ":authority": "api.test", ":path": "/upload"}
+    block = "".join(f"\0{len(name):c}{name}{len(text):c}{text}" for name, text in fields.items())
+    with context.wrap_socket(socket.create_connection(("api.test", 443), 60), server_hostname="api.test") as stream:
+        stream.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, b"", stream=0))
+        stream.sendall(frame(HEADERS, END_HEADERS, block.encode()) + frame(DATA, 0, b"one"))
+        observer = connect("api.test")
+        assert send(observer, "GET /upload-state").read() == b"started"
+        stream.sendall(last_frame)
+        return send(observer, "GET /upload-state").read()
+
+
+def check_bodies() -> None:
+    end, reset = frame(DATA, END_STREAM, b" two"), frame(RST_STREAM, 0, NO_ERROR)
+    states = [upload_over_http2("POST", end), upload_over_http2("GET", end), upload_over_http2("POST", reset)]
+    assert states == [b"complete: one two", b"complete: one two", b"aborted"], states
+    # http.client discards trailers, so read the raw stream.
+    response = send(connect("api.test"), "GET /trailer", TE="trailers", Connection="close")
+    trailers = response.fp.read().decode()
+    assert f"echo: {KEY}" in trailers, trailers
 
 
 def last_tunnel() -> str:

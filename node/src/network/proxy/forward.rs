@@ -24,7 +24,7 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
-    body::Incoming,
+    body::{Body as _, Incoming},
     server::conn::{http1, http2},
     service::service_fn,
     upgrade::{self, OnUpgrade},
@@ -40,8 +40,9 @@ use tokio::{
 };
 
 use super::{
+    body::ForwardedBody,
     dial::Route,
-    inject::{self, Refusal},
+    inject::{self, Redactions, Refusal},
 };
 
 /// The limit for the head of a message, and for the buffer of one body.
@@ -52,7 +53,7 @@ const STREAMS_MAX: u32 = 100;
 const IDLE_CONNECTIONS_MAX: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 
-type Body = UnsyncBoxBody<Bytes, hyper::Error>;
+type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// Opens the TCP connections for one connection of a pod.
 #[derive(Clone)]
@@ -79,7 +80,7 @@ struct Forwarder {
     host: String,
     /// Whether the node resolves the host to the connection's destination.
     is_resolved: bool,
-    client: Client<HttpsConnector<Connector>, Incoming>,
+    client: Client<HttpsConnector<Connector>, ForwardedBody>,
 }
 
 /// Serves the decrypted connection.
@@ -109,7 +110,7 @@ pub(super) async fn serve(
     }
 }
 
-fn client(route: &Arc<Route>, is_http2: bool) -> Client<HttpsConnector<Connector>, Incoming> {
+fn client(route: &Arc<Route>, is_http2: bool) -> Client<HttpsConnector<Connector>, ForwardedBody> {
     let mut tls = route.proxy.tls.clone();
     // A client of HTTP/1.1 may upgrade to WebSocket, which needs the same version upstream.
     tls.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
@@ -149,6 +150,11 @@ impl Forwarder {
         let pod_upgrade = is_websocket.then(|| upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
         head.uri = target(&head, &self.host, destination.port())?;
+        // Without this header, hyper drops the body of a GET for a host that has only HTTP/1.1.
+        if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
+            head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        let body = ForwardedBody::new(body, head.version, Redactions::default(), None);
         // The client uses HTTP/2 if the host offers it.
         head.version = Version::HTTP_11;
         clean_headers(&mut head.headers, is_websocket);
@@ -168,11 +174,8 @@ impl Forwarder {
         response.extensions_mut().clear();
         // HTTP/3 would not pass the proxy.
         response.headers_mut().remove(ALT_SVC);
-        let hold_slot = move |error: hyper::Error| {
-            drop(slot.take());
-            error
-        };
-        Ok(response.map(|body| body.map_err(hold_slot).boxed_unsync()))
+        let version = response.version();
+        Ok(response.map(|body| ForwardedBody::new(body, version, redactions, slot).boxed_unsync()))
     }
 }
 
