@@ -79,6 +79,8 @@ fn a_value_reaches_only_its_hosts_and_never_the_sandbox() {
         fixture.set_secret("api", json!({"key": "the-second-value\n"})).await;
         wait_for(&fixture, "value()", "the-second-value").await;
         check_upstream_proxies(&fixture).await;
+        fixture.bossctl.succeed(&["egress", "box", "--deny", "api.test"]).await;
+        assert_eq!(evaluate(&fixture, "box", "value(via='other.test')").await, "403");
         patch_network(&fixture, json!({"egress": ["none"]})).await;
         wait_for(&fixture, &format!("value('{}')", Host::client(0).address()), "refused").await;
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use boss_guest::trust;
-use boss_proto::{credentials, ids::Uid, key::Key, kind::Kind, v1};
+use boss_proto::{credentials, egress::Entry, ids::Uid, key::Key, kind::Kind, v1};
 
 use crate::{
     agent::objects::FetchedObjects,
@@ -60,11 +60,17 @@ pub(super) fn config(pod: &v1::Pod, secrets: &FetchedObjects) -> Config {
     let aliases = spec.host_aliases.iter().flat_map(|alias| {
         alias.hostnames.iter().filter_map(|name| Some((name.clone(), alias.ip.parse().ok()?)))
     });
+    let denied = spec.network.iter().flat_map(|network| &network.deny);
+    let denied_hosts = denied.filter_map(|entry| match entry.parse::<Entry>() {
+        Ok(Entry::Host { name, .. }) => Some(name),
+        _ => None,
+    });
     Config {
         uid: uid(pod).to_string(),
         ca_key: ca_key.map(|key| String::from_utf8_lossy(key).into_owned()).unwrap_or_default(),
         rules: credentials::of(spec).iter().map(|credential| rule(credential, values())).collect(),
         aliases: aliases.collect(),
+        denied_hosts: denied_hosts.collect(),
         upstream: spec.network.as_ref().and_then(|network| upstream(network, values())),
     }
 }

@@ -29,6 +29,9 @@ pub(crate) struct Config {
     pub(crate) rules: Vec<Rule>,
     /// The pod's `hostAliases`.
     pub(crate) aliases: Vec<(String, IpAddr)>,
+    /// The host names and wildcards in the pod's deny list.
+    #[serde(default)]
+    pub(crate) denied_hosts: Vec<String>,
     pub(crate) upstream: Option<Upstream>,
 }
 

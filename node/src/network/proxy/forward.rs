@@ -11,6 +11,7 @@ use std::{
 };
 
 use boss_base::{tasks::OnExit, tls::Slot};
+use boss_proto::credentials::host_matches;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join};
 use http::{
@@ -144,6 +145,10 @@ impl Forwarder {
         let slot = proxy.take_slot(*pod);
         let slot = slot.ok_or_else(|| Refusal::unavailable("too many connections and requests"))?;
         let config = source.current().map_err(|_| Refusal::unavailable("the pod is unknown"))?;
+        // The firewall may allow the address for another name, or as part of a network.
+        if config.denied_hosts.iter().any(|pattern| host_matches(pattern, &self.host)) {
+            return Err(Refusal::forbidden(format!("{} is in spec.network.deny", self.host)));
+        }
         let protocol = request.headers().get(UPGRADE);
         let is_websocket =
             protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
