@@ -165,7 +165,7 @@ async fn restore_alongside(
 }
 
 /// Replaces the server list in a configuration file.
-fn replace_servers(file: &Path, from: &[&str], to: &[&str]) {
+pub(crate) fn replace_servers(file: &Path, from: &[&str], to: &[&str]) {
     let list = |servers: &[&str]| format!("servers = {servers:?}");
     let text = fs::read_to_string(file).expect("the file is readable");
     assert!(text.contains(&list(from)), "{text}");

@@ -60,13 +60,13 @@ impl Credentials {
         credentials
     }
 
-    /// Records the latest spec of a pod that uses the proxy, or once did.
+    /// Records the latest spec of a pod that uses the proxy, or once did. Only the pod watch may
+    /// call this: generations cannot order specs, because a restore from a backup lowers them.
     pub(crate) fn track(&self, pod: &v1::Pod) {
-        let generation = |pod: &v1::Pod| pod.metadata.as_ref().map(|metadata| metadata.generation);
         let uid = resolve::uid(pod);
         let mut state = self.lock();
         let is_new = match state.pods.get(&uid) {
-            Some(known) => generation(known) < generation(pod),
+            Some(known) => known.spec != pod.spec,
             None => pod.spec.as_ref().is_some_and(credentials::needs_proxy),
         };
         if is_new {
@@ -84,7 +84,6 @@ impl Credentials {
 
     /// Reads the values for a pod that is about to start.
     pub(crate) async fn read(&self, pod: &v1::Pod) -> Result<(), ConfigError> {
-        self.track(pod);
         self.fetch(resolve::secrets(pod)).await?;
         let Some(ca) = resolve::ca_secret(pod) else { return Ok(()) };
         for _ in 0..CA_RETRIES {

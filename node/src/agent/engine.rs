@@ -362,11 +362,12 @@ impl Engine {
     }
 
     fn reconcile_pod(&mut self, uid: &Uid) {
-        self.deps.resources.set_desired(uid, self.desired.get(uid));
         match self.desired.get(uid) {
             Some(pod) => self.credentials.track(pod),
             None => self.credentials.forget(uid),
         }
+        // This wakes the calls that confirm a change, which need the tracked credentials.
+        self.deps.resources.set_desired(uid, self.desired.get(uid));
         self.deps.index.usage.update(uid, self.desired.get(uid).map(|pod| &**pod));
         if let Some(provider) = self.unsupported.get(uid) {
             let message = format!(

@@ -1,6 +1,6 @@
 //! The slow tests of the credential proxy: real clients, other runtimes, derived pods and failures.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 use boss_chaos_tests::{
     proc::{self, ProcessId},
@@ -10,6 +10,7 @@ use boss_chaos_tests::{
 use nix::sys::signal::Signal;
 
 use super::*;
+use crate::restore::replace_servers;
 
 #[test]
 fn unchanged_clients_use_a_credential_also_under_sudo() {
@@ -126,6 +127,41 @@ fn the_proxy_outlives_the_agent_and_requests_fail_without_it() {
         fixture.bossctl.succeed(&["delete", "pod", "box"]).await;
         let is_empty = async || wait::holds(fs::read_dir(&dir).unwrap().count() == 0, &dir);
         fixture.cluster.wait("the proxy has no file of the pod", is_empty).await;
+    });
+}
+
+#[test]
+fn a_running_agent_follows_the_credentials_of_a_restored_cluster() {
+    with_fixture(1, "tools/python.tar", "", async |mut fixture: Fixture| {
+        let old = fixture.cluster.addresses(1).api.clone();
+        let new = format!("{}:7400", Host::server(Host::SERVER_ID_LIMIT - 1).address());
+        // The agent must find the restored server without a restart.
+        let config = fixture.cluster.node_state_dir(0).with_file_name("node.toml");
+        replace_servers(&config, &[&old], &[&old, &new]);
+        fixture.cluster.stop_node(0).await;
+        fixture.cluster.start_node(0);
+        let limited_to = |method: &str| {
+            let mut network = network_with_key(&["api.test"]);
+            network["credentials"][0]["methods"] = json!([method]);
+            network
+        };
+        fixture.run_pod("box", pod_spec(limited_to("POST"))).await;
+        let file = fixture.cluster.dir().join("saved.snapshot");
+        fixture.bossctl.succeed(&["cluster", "snapshot", "save", file.to_str().unwrap()]).await;
+        patch_network(&fixture, limited_to("GET")).await;
+        wait_for(&fixture, "value()", VALUE).await;
+
+        fixture.cluster.kill_server(1);
+        let _server = fixture.cluster.restore(&file, Duration::from_secs(60)).await.unwrap();
+        replace_servers(&fixture.cluster.layout().context_path(), &[&old], &[&new]);
+        let is_connected = async || {
+            let output = fixture.bossctl.run(&["exec", "box", "--", "true"]).await;
+            wait::holds(output.code == 0, output.stderr)
+        };
+        fixture.cluster.wait("the node has reached the restored cluster", is_connected).await;
+        wait_for(&fixture, "value()", "403").await;
+        patch_network(&fixture, limited_to("GET")).await;
+        wait_for(&fixture, "value()", VALUE).await;
     });
 }
 
