@@ -1,6 +1,7 @@
 //! Usage accounting on a node: gathers the readings of the sandboxes' meters into a ledger on disk,
 //! from which the leader collects batches. A batch is durable before it is sent.
 
+mod history;
 mod ledger;
 
 use std::{
@@ -18,7 +19,10 @@ use boss_base::{
 use boss_proto::v1;
 use boss_sandbox::{SandboxId, files, meter};
 
-use self::ledger::{Ledger, MeterFile};
+use self::{
+    history::History,
+    ledger::{Ledger, MeterFile},
+};
 
 /// The directory, in the state directory, with the ledger and the readings of removed sandboxes.
 const DIR: &str = "usage";
@@ -75,24 +79,28 @@ impl Accounting {
     async fn run(self) {
         loop {
             tokio::time::sleep(UPDATE_INTERVAL).await;
-            if let Err(error) = self.update(|_| ()).await {
+            let now = self.clock.unix_seconds();
+            if let Err(error) = self.with_store(move |store| store.history().prune(now)).await {
+                tracing::warn!(%error, "cannot prune the usage history");
+            }
+            if let Err(error) = self.with_store(|store| store.update(|_| ())).await {
                 tracing::warn!(%error, "cannot update the usage ledger");
             }
         }
     }
 
-    /// Forgets the batch `recorded_id`, and returns the oldest usage that is not recorded yet.
+    /// Returns the usage that follows the batch `recorded_id`.
     pub(crate) async fn collect(&self, recorded_id: u64) -> io::Result<v1::UsageBatch> {
         let new_id = self.clock.random_u64().max(1);
-        self.update(move |ledger| ledger.next_batch(recorded_id, new_id)).await
+        self.with_store(move |store| store.collect(recorded_id, new_id)).await
     }
 
-    async fn update<T: Send + 'static>(
+    async fn with_store<T: Send + 'static>(
         &self,
-        change: impl FnOnce(&mut Ledger) -> T + Send + 'static,
+        operation: impl FnOnce(&LedgerStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let store = Arc::clone(&self.store);
-        let work = move || store.lock().unwrap_or_else(PoisonError::into_inner).update(change);
+        let work = move || operation(&store.lock().unwrap_or_else(PoisonError::into_inner));
         self.tasks.run_blocking("update the usage ledger", work).await.map_err(io::Error::other)?
     }
 }
@@ -104,6 +112,23 @@ struct LedgerStore {
 }
 
 impl LedgerStore {
+    fn history(&self) -> History {
+        History::new(&self.dir)
+    }
+
+    fn collect(&self, recorded_id: u64, new_id: u64) -> io::Result<v1::UsageBatch> {
+        if let Some(batch) = self.history().batch_after(recorded_id)? {
+            return Ok(v1::UsageBatch { has_more: true, ..batch });
+        }
+        let batch = self.update(|ledger| ledger.next_batch(recorded_id, new_id))?;
+        if !batch.entries.is_empty()
+            && let Err(error) = self.history().save(recorded_id, &batch)
+        {
+            tracing::warn!(%error, "cannot save a batch in the usage history");
+        }
+        Ok(batch)
+    }
+
     fn update<T>(&self, change: impl FnOnce(&mut Ledger) -> T) -> io::Result<T> {
         // In this order, a reading that is moved meanwhile is seen at least once.
         let mut meters = self.read_sandboxes()?;
@@ -182,6 +207,32 @@ mod tests {
     use boss_base::clock::SystemClock;
 
     use super::*;
+
+    #[test]
+    fn a_cluster_that_is_restored_from_any_backup_collects_all_later_usage_once() {
+        let state = tempfile::tempdir().unwrap();
+        let store = LedgerStore { dir: state.path().join(DIR), sandboxes: state.path().join("s") };
+        let dir = store.sandboxes.join("u/1");
+        fs::create_dir_all(&dir).unwrap();
+        // The latest recorded batch and the total CPU time, after each round.
+        let mut backups = vec![(0_u64, 0_u64)];
+        for (round, backup) in (1_u64..).zip([0_usize, 1, 2, 1, 0, 3, 6]) {
+            let namespace = "a".to_owned();
+            let cpu_micros = round * round;
+            let reading = meter::Reading { namespace, cpu_micros, ..meter::Reading::default() };
+            files::write_without_sync(&dir, meter::FILE, &reading).unwrap();
+            let (mut recorded, mut total) = backups[backup];
+            let mut has_more = true;
+            while has_more {
+                let batch = store.collect(recorded, u64::MAX - round).unwrap();
+                total += batch.entries[0].amounts.unwrap().cpu_micros;
+                recorded = batch.id;
+                has_more = batch.has_more;
+            }
+            assert_eq!(total, cpu_micros, "round {round}");
+            backups.push((recorded, total));
+        }
+    }
 
     #[test]
     fn usage_counts_once_despite_a_corrupt_ledger_and_the_removal_of_the_sandbox() {

@@ -149,7 +149,7 @@ async fn a_restored_server_has_the_snapshot_and_rejects_the_previous_incarnation
 
 /// Saves a snapshot of a one-server cluster, runs `after_snapshot`, and starts a restored cluster while the
 /// old one keeps running. Returns the restored server's ID.
-async fn restore_alongside(
+pub(crate) async fn restore_alongside(
     cluster: &mut Cluster,
     after_snapshot: impl AsyncFnOnce(&Cluster),
 ) -> u64 {
@@ -173,7 +173,7 @@ pub(crate) fn replace_servers(file: &Path, from: &[&str], to: &[&str]) {
 }
 
 /// Stops the old server, and points bossctl and the agent at the restored one.
-async fn switch_to_restored(cluster: &mut Cluster, id: u64) {
+pub(crate) async fn switch_to_restored(cluster: &mut Cluster, id: u64) {
     let old = cluster.addresses(1).api.clone();
     let new = cluster.addresses(id).api.clone();
     replace_servers(&cluster.layout().context_path(), &[&old], &[&new]);

@@ -29,11 +29,15 @@ async fn start(servers: usize) -> Cluster {
     let cluster = Cluster::prepare(Spec { servers, ..Spec::default() });
     shell_image::preload(cluster.layout()).unwrap();
     for id in cluster.server_ids() {
-        let path = cluster.layout().server_directory(cluster.addresses(id)).join("server.toml");
-        let text = fs::read_to_string(&path).unwrap();
-        fs::write(&path, format!("{text}\n[usage]\ninterval_seconds = 1\n")).unwrap();
+        collect_every_second(&cluster, id);
     }
     cluster.bring_up().await
+}
+
+fn collect_every_second(cluster: &Cluster, id: u64) {
+    let path = cluster.layout().server_directory(cluster.addresses(id)).join("server.toml");
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, format!("{text}\n[usage]\ninterval_seconds = 1\n")).unwrap();
 }
 
 async fn run(cluster: &Cluster, options: &str, script: &str) {
@@ -110,6 +114,36 @@ mod long {
     use boss_chaos_tests::inspect;
 
     use super::*;
+    use crate::restore::{restore_alongside, switch_to_restored};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_restored_cluster_recovers_the_usage_since_its_backup() {
+        let mut cluster = start(1).await;
+        run(&cluster, "--rm", WORK).await;
+        wait_for_runs(&cluster, "default", 1).await;
+        let after_snapshot = async |cluster: &Cluster| {
+            for runs in 2..=3 {
+                run(cluster, "--rm", WORK).await;
+                wait_for_runs(cluster, "default", runs).await;
+            }
+        };
+        let id = Box::pin(restore_alongside(&mut cluster, after_snapshot)).await;
+        cluster.stop_server(id).await;
+        collect_every_second(&cluster, id);
+        cluster.start_server(id);
+        cluster.wait_for_server(id).await;
+        switch_to_restored(&mut cluster, id).await;
+        // Batches arrive in order, so this run's is the last.
+        let bossctl = Bossctl::of(&cluster);
+        apply(&bossctl, &TENANT).await;
+        run(&cluster, "--rm -n team", "true").await;
+        let has_caught_up = async || {
+            let csv = bossctl.succeed(&["usage", "-A", "-o", "csv"]).await;
+            if csv.contains("team") { Ok(csv) } else { Err(csv) }
+        };
+        let csv = cluster.wait("the run after the restore is recorded", has_caught_up).await;
+        assert!(csv.contains("\"default\",false,3,"), "{csv}");
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn usage_counts_once_across_agent_restarts_and_leader_changes_and_outlives_its_node() {

@@ -106,6 +106,7 @@ impl UsageCollector {
     /// Records one batch of each node. Returns the nodes that have more.
     async fn collect(&mut self, nodes: BTreeSet<String>) -> Result<BTreeSet<String>, Error> {
         let cursors = accounting::cursors(&self.leader.view());
+        let requested = cursors.clone();
         let sessions = Arc::clone(&self.sessions);
         let calls = stream::iter(nodes).map(move |node: String| {
             let recorded_id = cursors.get(&node).map_or(0, |cursor| cursor.batch_id);
@@ -134,8 +135,14 @@ impl UsageCollector {
                 Err(_) => {}
             }
         }
-        for (hour, batches) in hours {
-            self.commit(|view| update::record_batches(view, hour, &batches, now)).await?;
+        for (hour, mut batches) in hours {
+            self.commit(|view| {
+                // A node responds to an outdated cursor with a batch that is already recorded.
+                let current = accounting::cursors(view);
+                batches.retain(|(node, _)| current.get(node) == requested.get(node));
+                update::record_batches(view, hour, &batches, now)
+            })
+            .await?;
         }
         Ok(unfinished)
     }
