@@ -24,7 +24,10 @@ const FILE_BYTES: usize = 512;
 /// several samples and long-lived ones cost little.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(15);
-/// A monitor wakes less often for a sandbox that used no CPU time between its last two samples.
+/// A sandbox that uses at most this share of a core is idle. Few programs use no CPU time at all,
+/// because most have timers.
+const IDLE_CPU_PERCENT: u32 = 1;
+/// A monitor wakes less often for a sandbox that was idle between its last two samples.
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The file in which a shim leaves the sandbox's final CPU time, in microseconds.
 const FINAL_CPU_FILE: &str = "final-cpu.json";
@@ -115,12 +118,14 @@ impl Meter {
             return;
         };
         let memory_bytes = *self.memory_bytes.get_or_insert(usage.memory_bytes);
-        let byte_micros = u128::from(memory_bytes) * now.saturating_sub(self.sampled).as_micros();
+        let elapsed = now.saturating_sub(self.sampled);
+        let byte_micros = u128::from(memory_bytes) * elapsed.as_micros();
         let kib_seconds = u64::try_from(byte_micros / 1024 / 1_000_000).unwrap_or(0);
         let cpu_micros = u64::try_from(usage.cpu_time.as_micros()).unwrap_or(0);
         let reading = &mut self.reading;
         reading.memory_kib_seconds = reading.memory_kib_seconds.saturating_add(kib_seconds);
-        self.is_idle = cpu_micros == reading.cpu_micros;
+        let cpu_used = Duration::from_micros(cpu_micros.saturating_sub(reading.cpu_micros));
+        self.is_idle = cpu_used <= elapsed * IDLE_CPU_PERCENT / 100;
         // An external runtime may already have removed the cgroups.
         reading.cpu_micros = reading.cpu_micros.max(cpu_micros);
         reading.sampled_at_us = unix_micros;
@@ -146,5 +151,39 @@ impl Meter {
         let mut options = File::options();
         options.write(true).create(true).truncate(false).mode(0o600);
         options.open(self.dir.join(FILE))?.write_all(&bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_nearly_idle_sandbox_is_sampled_less_often_and_loses_no_cpu_time() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        fs::write(dir.join("memory.current"), "1024").unwrap();
+        fs::write(dir.join("memory.stat"), "inactive_file 0").unwrap();
+        let group =
+            Cgroup { dir: dir.to_owned(), join: "cgroup.procs".into(), ..Cgroup::default() };
+        let mut meter = Meter {
+            dir: dir.to_owned(),
+            cgroups: vec![group],
+            has_shim: false,
+            is_idle: false,
+            started: Duration::ZERO,
+            sampled: Duration::from_secs(600),
+            memory_bytes: None,
+            reading: Reading::default(),
+        };
+        for (cpu_micros, interval) in [(5_000_u64, IDLE_INTERVAL_MAX), (900_000, INTERVAL_MAX)] {
+            fs::write(dir.join("cpu.stat"), format!("usage_usec {cpu_micros}")).unwrap();
+            let now = meter.deadline();
+            meter.poll(now, 0);
+            assert_eq!((meter.reading.cpu_micros, meter.deadline()), (cpu_micros, now + interval));
+        }
+        assert_eq!(meter.reading.memory_kib_seconds, 75);
     }
 }

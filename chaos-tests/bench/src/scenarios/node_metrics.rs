@@ -19,8 +19,8 @@ use super::{
 
 const ADDRESS: &str = "127.0.0.1:7406";
 const SCRAPE_INTERVAL: Duration = Duration::from_secs(15);
-/// The time for an agent to take the first samples of its sandboxes.
-const SETTLE_TIME: Duration = Duration::from_secs(30);
+/// The time for an agent to take the first samples, and for the meters to reach their full interval.
+const SETTLE_TIME: Duration = Duration::from_secs(120);
 /// The unit of the times in /proc/PID/stat.
 const TICK: Duration = Duration::from_millis(10);
 const EXITED: &str = "the agent has exited";
