@@ -26,7 +26,7 @@ use boss_node::{
     state_dir::StateDir,
 };
 use boss_profiler::Allocator;
-use boss_sandbox::{copy, launcher, user};
+use boss_sandbox::{copy, launcher, netns::socket_helper, user};
 use clap::Parser;
 
 #[global_allocator]
@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         Some(vm::helper::COMMAND) => return vm::helper::run(args),
         Some(download::COMMAND) => return download::run(args),
         Some(copy::COMMAND) => return copy::run(args),
+        Some(socket_helper::COMMAND) => return socket_helper::run(args),
         Some(dns_server::COMMAND) => {
             let dir = args.next().map(PathBuf::from);
             let table = args.next().and_then(|table| table.into_string().ok());

@@ -1,12 +1,18 @@
 //! Moves a thread into the network namespace of a sandbox, for probes and port forwarding.
 
+pub mod socket_helper;
+
 use std::{
     fs::{self, File},
     io,
+    net::TcpStream,
     os::{fd::AsFd, unix::fs::MetadataExt},
 };
 
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use rustix::{
+    net::{AddressFamily, SocketFlags, SocketType, socket_with},
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
 
 use crate::{files::Running, proc_stat::ProcStat};
 
@@ -37,6 +43,12 @@ impl NetworkNamespace {
     pub fn enter(&self) -> io::Result<()> {
         Ok(move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
+}
+
+/// Creates an unconnected, non-blocking TCP socket in the calling thread's network namespace.
+pub fn tcp_socket(family: AddressFamily) -> io::Result<TcpStream> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    Ok(socket_with(family, SocketType::STREAM, flags, None)?.into())
 }
 
 /// Opens a namespace of a process. Fails with [`io::ErrorKind::NotFound`] as soon as the process has begun to exit.

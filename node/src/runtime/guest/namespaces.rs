@@ -33,7 +33,7 @@ pub struct NamespaceGuest {
 
 impl NamespaceGuest {
     /// Creates the guest of the sandbox in `dir`. `helper` is the `boss-node` binary, which copies
-    /// files.
+    /// files, and creates sockets for a rootless agent.
     #[must_use]
     pub fn new(dir: PathBuf, helper: PathBuf) -> Self {
         Self { monitor: Monitor { dir }, helper }
@@ -66,7 +66,7 @@ impl Guest for NamespaceGuest {
     }
 
     fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>> {
-        Box::pin(dial::connect(&self.monitor, address))
+        Box::pin(dial::connect(&self.monitor, &self.helper, address))
     }
 
     fn pack<'a>(

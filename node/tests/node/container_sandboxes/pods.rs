@@ -1,7 +1,8 @@
-//! State that the containers of a pod share: sysctls and, optionally, the PID namespace.
+//! State that the containers of a pod share: ports, sysctls and, optionally, the PID namespace.
 
 use std::fs;
 
+use boss_node::runtime::guest::DialError;
 use boss_sandbox::container::Network;
 
 use super::*;
@@ -112,4 +113,22 @@ async fn containers_share_a_pid_namespace_that_outlives_each_and_ends_with_the_l
         run_to_end(&runtime, &with_shared_pid_namespace(4, "cat /proc/1/comm")).await.1,
         "boss-pause\n"
     );
+}
+
+#[tokio::test]
+async fn the_agent_connects_to_a_pod_that_has_only_loopback() {
+    for own_users in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = provider(dir.path()).await;
+        let text = "busybox httpd -p 127.0.0.1:8080 && echo ready && sleep 60";
+        let spec = with_container(script("ports", text), |container| {
+            container.network = Network::None;
+            container.has_user_namespace = own_users;
+        });
+        start_until_ready(&runtime, &spec).await;
+        let guest = runtime.guest(&spec.id);
+        let errors = [guest.dial_port(8080).await.err(), guest.dial_port(8081).await.err()];
+        runtime.stop(&spec.id, Duration::ZERO).await.unwrap();
+        assert!(matches!(errors, [None, Some(DialError::PortClosed)]), "{errors:?}");
+    }
 }

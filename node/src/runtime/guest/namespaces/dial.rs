@@ -6,17 +6,15 @@ mod namespace;
 use std::{
     io,
     net::{SocketAddr, TcpStream as Socket},
+    path::Path,
     pin::Pin,
     sync::{Arc, LazyLock, mpsc},
     task::{Context, Poll},
     thread,
 };
 
-use boss_sandbox::netns::NetworkNamespace;
-use rustix::{
-    io::Errno,
-    net::{AddressFamily, SocketFlags, SocketType, socket_with},
-};
+use boss_sandbox::netns::{NetworkNamespace, socket_helper, tcp_socket};
+use rustix::{io::Errno, net::AddressFamily};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -52,12 +50,19 @@ struct PodStream {
 
 pub(super) async fn connect(
     monitor: &Monitor,
+    helper: &Path,
     address: SocketAddr,
 ) -> Result<Connection, DialError> {
     let namespace = Namespace::for_sandbox(monitor).await?;
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = socket_in(&namespace, family).await.map_err(DialError::Failed)?;
-    let connected = establish(socket, address).await;
+    let socket = match socket_in(&namespace, family).await {
+        // The threads of a rootless agent cannot enter the namespace.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Box::pin(socket_helper::create(helper, &namespace.running, family)).await
+        }
+        socket => socket,
+    };
+    let connected = establish(socket.map_err(DialError::Failed)?, address).await;
     let stream = connected.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::PortClosed,
         io::ErrorKind::TimedOut => DialError::TimedOut,
@@ -84,7 +89,7 @@ async fn establish(socket: Socket, address: SocketAddr) -> io::Result<TcpStream>
 
 async fn socket_in(namespace: &Arc<Namespace>, family: AddressFamily) -> io::Result<Socket> {
     if namespace.is_agent_namespace {
-        return socket(family);
+        return tcp_socket(family);
     }
     let (reply, created) = oneshot::channel();
     let thread_exited =
@@ -97,15 +102,10 @@ async fn socket_in(namespace: &Arc<Namespace>, family: AddressFamily) -> io::Res
 fn serve(requests: mpsc::Receiver<SocketRequest>) {
     let original = NetworkNamespace::current();
     for SocketRequest { namespace, family, reply } in requests {
-        let _ = reply.send(namespace.network.enter().and_then(|()| socket(family)));
+        let _ = reply.send(namespace.network.enter().and_then(|()| tcp_socket(family)));
         // Switch back, or the thread would keep the namespace of a deleted pod alive.
         let _ = original.as_ref().map(NetworkNamespace::enter);
     }
-}
-
-fn socket(family: AddressFamily) -> io::Result<Socket> {
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    Ok(socket_with(family, SocketType::STREAM, flags, None)?.into())
 }
 
 impl AsyncRead for PodStream {

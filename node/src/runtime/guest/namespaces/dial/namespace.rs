@@ -25,6 +25,8 @@ static OPEN_NAMESPACES: Mutex<Namespaces> = Mutex::new(BTreeMap::new());
 
 pub(super) struct Namespace {
     pub(super) network: NetworkNamespace,
+    /// The main process.
+    pub(super) running: Running,
     /// Whether this is the agent's own namespace.
     pub(super) is_agent_namespace: bool,
     /// A pidfd of the main process. Without one, the next connection looks the namespace up again.
@@ -60,7 +62,12 @@ impl Namespace {
         let pid = i32::try_from(running.pid).ok().and_then(Pid::from_raw);
         let main = pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         let network = NetworkNamespace::for_process(running)?;
-        Ok(Self { is_agent_namespace: network.is_current()?, network, main })
+        Ok(Self {
+            is_agent_namespace: network.is_current()?,
+            network,
+            running: running.clone(),
+            main,
+        })
     }
 
     /// A pidfd becomes readable when its process exits.
