@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     env,
     error::Error,
+    fmt::Write,
     fs,
     path::PathBuf,
 };
@@ -92,6 +93,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     check_secrets_are_hidden(&descriptors)?;
     let encoded = descriptors.encode_to_vec();
     fs::write(PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin"), &encoded)?;
+    let table = message_descriptors(&descriptors)?;
+    fs::write(PathBuf::from(env::var("OUT_DIR")?).join("message_descriptors.rs"), table)?;
     tonic_prost_build::configure()
         .bytes(".")
         // Ordered maps make the encoding of an object deterministic, which state hashes depend on.
@@ -118,6 +121,40 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(["."])
         .build(&json_types(&descriptors))?;
     Ok(())
+}
+
+/// Returns the Rust expression for `MESSAGE_DESCRIPTORS`.
+fn message_descriptors(descriptors: &Descriptors) -> Result<String, Box<dyn Error>> {
+    let mut encoded = BTreeMap::new();
+    for file in descriptors.file.iter().filter(|file| file.package() == "boss.v1") {
+        let mut single = file.clone();
+        single.dependency.clear();
+        single.enum_type.clear();
+        single.service.clear();
+        for (index, message) in (0..).zip(&file.message_type) {
+            single.message_type = vec![message.clone()];
+            let locations = &mut single.source_code_info.get_or_insert_default().location;
+            locations.clear();
+            for location in file.source_code_info.iter().flat_map(|info| &info.location) {
+                // In descriptor.proto, 4 is the field number of a file's messages.
+                if let Some(comment) = &location.leading_comments
+                    && location.path.starts_with(&[4, index])
+                {
+                    let mut location = location.clone();
+                    location.path[1] = 0;
+                    location.leading_comments =
+                        Some(comment.split_whitespace().collect::<Vec<_>>().join(" "));
+                    locations.push(location);
+                }
+            }
+            encoded.insert(message.name(), single.encode_to_vec());
+        }
+    }
+    let mut rows = String::new();
+    for (name, bytes) in encoded {
+        writeln!(rows, "({name:?}, b\"{}\"),", bytes.escape_ascii())?;
+    }
+    Ok(format!("&[{rows}]"))
 }
 
 /// The types that get a JSON form: objects, the responses that clients receive, and the types of

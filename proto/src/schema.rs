@@ -4,17 +4,17 @@
 #[cfg(test)]
 mod kind_tests;
 
-use std::{collections::HashMap, sync::LazyLock};
+use std::sync::{LazyLock, OnceLock};
 
+use boss_messages::MESSAGE_DESCRIPTORS;
 use prost::Message as _;
 use prost_types::{
-    DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet,
+    DescriptorProto, FieldDescriptorProto, FileDescriptorProto,
     field_descriptor_proto::{Label, Type as ProtoType},
 };
 
-use crate::{FILE_DESCRIPTOR_SET, kind::Kind};
+use crate::kind::Kind;
 
-const PACKAGE: &str = "boss.v1";
 const TIMESTAMP: &str = ".google.protobuf.Timestamp";
 
 /// A message of the public API.
@@ -81,8 +81,11 @@ pub enum Type {
 /// Returns the message with this name, given without its package.
 #[must_use]
 pub fn message(name: &str) -> Option<&'static Message> {
-    static MESSAGES: LazyLock<HashMap<String, Message>> = LazyLock::new(load_messages);
-    MESSAGES.get(name)
+    // A manifest needs a few messages, and decoding all would take longer than applying it.
+    static MESSAGES: LazyLock<Vec<OnceLock<Message>>> =
+        LazyLock::new(|| vec![OnceLock::new(); MESSAGE_DESCRIPTORS.len()]);
+    let index = MESSAGE_DESCRIPTORS.binary_search_by_key(&name, |(name, _)| name).ok()?;
+    Some(MESSAGES[index].get_or_init(|| read_message(MESSAGE_DESCRIPTORS[index].1)))
 }
 
 /// Returns the message of a kind.
@@ -109,41 +112,24 @@ impl Message {
     }
 }
 
-fn load_messages() -> HashMap<String, Message> {
-    let set = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET)
+fn read_message(encoded: &[u8]) -> Message {
+    let file = FileDescriptorProto::decode(encoded)
         .expect("the build wrote these bytes with the same definitions");
-    let files = set.file.iter().filter(|file| file.package() == PACKAGE);
-    files.flat_map(messages).map(|message| (message.name.clone(), message)).collect()
-}
-
-fn messages(file: &FileDescriptorProto) -> Vec<Message> {
-    let comments = comments(file);
-    let comment = |path: &[i32]| comments.get(path).cloned().unwrap_or_default();
+    let locations = file.source_code_info.unwrap_or_default().location;
+    let comment = |path: &[i32]| {
+        let location = locations.iter().find(|location| location.path == path);
+        location.map_or("", |location| location.leading_comments()).to_owned()
+    };
+    let message = &file.message_type[0];
     // Field numbers in descriptor.proto: 4 for a file's messages, and 2 for a message's fields.
-    let numbered = (0..).zip(&file.message_type);
-    numbered
-        .map(|(index, message)| Message {
-            name: message.name().to_owned(),
-            comment: comment(&[4, index]),
-            fields: (0..)
-                .zip(&message.field)
-                .map(|(field_index, field)| {
-                    read_field(message, field, comment(&[4, index, 2, field_index]))
-                })
-                .collect(),
-        })
-        .collect()
-}
-
-/// Returns the leading comments of a file's definitions by descriptor path, each joined into one
-/// line.
-fn comments(file: &FileDescriptorProto) -> HashMap<Vec<i32>, String> {
-    let locations = file.source_code_info.iter().flat_map(|info| &info.location);
-    let text = |comment: &str| comment.split_whitespace().collect::<Vec<_>>().join(" ");
-    locations
-        .filter(|location| location.leading_comments.is_some())
-        .map(|location| (location.path.clone(), text(location.leading_comments())))
-        .collect()
+    let fields = (0..).zip(&message.field);
+    Message {
+        name: message.name().to_owned(),
+        comment: comment(&[4, 0]),
+        fields: fields
+            .map(|(index, field)| read_field(message, field, comment(&[4, 0, 2, index])))
+            .collect(),
+    }
 }
 
 fn read_field(message: &DescriptorProto, field: &FieldDescriptorProto, comment: String) -> Field {

@@ -57,5 +57,10 @@ pub mod peer {
 /// Every service and message, for reflection and for tests that enumerate them.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
+/// The messages of `boss.v1`, sorted by name. Each is an encoded `FileDescriptorProto` that has only
+/// this message, and its comments joined into single lines.
+pub static MESSAGE_DESCRIPTORS: &[(&str, &[u8])] =
+    include!(concat!(env!("OUT_DIR"), "/message_descriptors.rs"));
+
 /// The only supported `apiVersion`.
 pub const API_VERSION: &str = "boss.dev/v1";
