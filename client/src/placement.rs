@@ -11,7 +11,7 @@ use boss_proto::{
     },
 };
 
-use crate::{Client, Error, Query};
+use crate::{Client, Error, PageOptions, Query};
 
 impl Client {
     /// Returns where each sandbox class can run now. Node names are shown only to callers that may
@@ -33,8 +33,15 @@ impl Client {
             let nat = NetworkMode::Nat.as_str();
             providers.iter().flat_map(|provider| &provider.network_modes).any(|mode| mode == nat)
         };
-        let result = self.list(&Query::all(Kind::Node)).await;
-        result.map_or(true, |nodes| nodes.objects.iter().any(supports_nat))
+        // In most clusters the first node decides, so a large cluster is not listed for each pod.
+        let mut options = PageOptions { limit: 1, ..PageOptions::default() };
+        while let Ok(page) = self.list_page(&Query::all(Kind::Node), &options).await
+            && !page.objects.iter().any(supports_nat)
+        {
+            let Some(continue_token) = page.continue_token else { return false };
+            options = PageOptions { continue_token, ..PageOptions::default() };
+        }
+        true
     }
 
     /// Explains how each node scores for a pod now, and what would make the pod fit. Without the
