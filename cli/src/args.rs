@@ -14,6 +14,7 @@ mod dev;
 mod edit;
 mod egress;
 pub(crate) mod file;
+mod frequent;
 pub(crate) mod gc;
 mod help;
 mod image;

@@ -36,7 +36,8 @@ impl Cli {
     /// Parses a whole command line. As in clap, a request for help is returned as an error.
     pub fn parse_line(mut args: Vec<OsString>) -> Result<Self, clap::Error> {
         // Building the help layout is slow, so do it only after plain parsing has failed.
-        let error = match Self::try_parse_from(&args) {
+        let parsed = super::frequent::parse(&args).map_or_else(|| Self::try_parse_from(&args), Ok);
+        let error = match parsed {
             Ok(cli) if begins_with_attached_value(&cli) => return parse_run_strictly(args),
             Ok(cli) => return Ok(cli),
             Err(error) => error,

@@ -5,7 +5,6 @@ use boss_client::{
     sandbox::{ClaimOptions, Claimed, Error},
 };
 use boss_proto::v1::{OwnerReference, PodSpec};
-use clap::Parser;
 
 use super::manifest::{self, RunContext};
 use crate::{
@@ -164,7 +163,7 @@ async fn remove(sandbox: &Sandbox) {
 
 /// Parses a command line, to obtain a command with default options.
 fn parse<const N: usize>(args: [&str; N]) -> Result<Command, Failure> {
-    let parsed = Cli::try_parse_from(["bossctl"].into_iter().chain(args));
+    let parsed = Cli::parse_line(["bossctl"].into_iter().chain(args).map(Into::into).collect());
     parsed.map(|cli| cli.command).map_err(|_| invalid_environment())
 }
 
