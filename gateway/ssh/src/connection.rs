@@ -1,7 +1,7 @@
 //! Accepts the channels and requests of a connection. Each channel has its own task, so that a slow
 //! one does not block the others.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::Sandbox;
@@ -11,21 +11,23 @@ use russh::{
 };
 use tokio::task::AbortHandle;
 
-use crate::{Error, account::Account, forward, session};
+use crate::{Error, account::Account, end_of_write::EndOfWrite, forward, session};
 
 pub(crate) struct Connection {
     sandbox: Sandbox,
     warn: fn(&str),
+    end_of_write: Arc<EndOfWrite>,
     account: Account,
     tasks: Tasks,
     sessions: HashMap<ChannelId, AbortHandle>,
 }
 
 impl Connection {
-    pub(crate) fn new(sandbox: Sandbox, warn: fn(&str)) -> Self {
+    pub(crate) fn new(sandbox: Sandbox, warn: fn(&str), end_of_write: Arc<EndOfWrite>) -> Self {
         Self {
             sandbox,
             warn,
+            end_of_write,
             account: Account::default(),
             tasks: Tasks::new(),
             sessions: HashMap::new(),
@@ -49,7 +51,10 @@ impl Handler for Connection {
     ) -> Result<(), Error> {
         reply.accept().await;
         let id = channel.id();
-        let serving = session::serve(self.sandbox.clone(), self.account.clone(), channel);
+        self.end_of_write.add_session();
+        let end_of_write = Arc::clone(&self.end_of_write);
+        let serving =
+            session::serve(self.sandbox.clone(), self.account.clone(), channel, end_of_write);
         self.sessions.retain(|_, task| !task.is_finished());
         self.sessions.insert(id, self.tasks.spawn("ssh session", OnExit::Log, serving));
         Ok(())

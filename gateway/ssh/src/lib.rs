@@ -5,6 +5,7 @@
 
 mod account;
 mod connection;
+mod end_of_write;
 mod forward;
 mod session;
 
@@ -12,11 +13,13 @@ use std::{borrow::Cow, sync::Arc};
 
 use boss_client::{Sandbox, sandbox};
 use russh::{
-    cipher,
+    SshId, cipher,
     keys::ssh_key::private::Ed25519Keypair,
-    server::{Config, run_stream},
+    server::{Config, start_stream},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::end_of_write::{EndOfWrite, SERVER_ID};
 
 /// The user name that selects the container's own user. SSH has no way to omit the name.
 pub const DEFAULT_USER: &str = "_";
@@ -34,13 +37,19 @@ pub enum Error {
 
 /// Serves one connection until the client disconnects. `warn` receives the reasons why forwarded
 /// connections fail, which clients often do not show.
+///
+/// Installs the logger of the `log` crate. If the process has another one, commands are not ended
+/// when the client closes their output.
 pub async fn serve(
     sandbox: Sandbox,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     warn: fn(&str),
 ) -> Result<(), Error> {
-    let connection = connection::Connection::new(sandbox, warn);
-    match Box::pin(run_stream(Arc::new(config()), stream, connection)).await?.await {
+    let end_of_write = Arc::new(EndOfWrite::default());
+    let connection = connection::Connection::new(sandbox, warn, Arc::clone(&end_of_write));
+    let (_handle, running) = Box::pin(start_stream(Arc::new(config()), stream, connection)).await?;
+    let running = Box::pin(running);
+    match end_of_write.observe(running).await {
         // Clients may close the stream without a message.
         Err(Error::Protocol(russh::Error::IO(_))) => Ok(()),
         result => result,
@@ -50,6 +59,7 @@ pub async fn serve(
 fn config() -> Config {
     let mut config = Config::default();
     config.keys = vec![Ed25519Keypair::from_seed(&rand::random()).into()];
+    config.server_id = SshId::Standard(Cow::Borrowed(SERVER_ID));
     // Clients would prefer ChaCha20, which is several times slower than AES in hardware.
     config.preferred.cipher = Cow::Owned(vec![cipher::AES_128_GCM, cipher::AES_256_GCM]);
     config.inactivity_timeout = None;

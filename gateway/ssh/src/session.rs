@@ -1,5 +1,7 @@
 //! Serves a session channel: a shell, a command or SFTP.
 
+use std::sync::Arc;
+
 use boss_client::{
     Sandbox,
     sandbox::{Command, Event, Input, Terminal},
@@ -7,7 +9,7 @@ use boss_client::{
 use boss_proto::v1::TerminalSize;
 use russh::{Channel, ChannelMsg, ChannelReadHalf, ChannelWriteHalf, server::Msg};
 
-use crate::{Error, account::Account};
+use crate::{Error, account::Account, end_of_write::EndOfWrite};
 
 /// The only subsystem.
 pub(crate) const SFTP: &str = "sftp";
@@ -15,12 +17,20 @@ pub(crate) const SFTP: &str = "sftp";
 const STDERR: u32 = 1;
 /// The exit code that `ssh` uses for its own failures.
 const EXIT_FAILED: u8 = 255;
+/// The exit code that shells report for SIGPIPE.
+const EXIT_BROKEN_PIPE: u8 = 141;
 
 type Output = ChannelWriteHalf<Msg>;
 
-pub(crate) async fn serve(sandbox: Sandbox, account: Account, channel: Channel<Msg>) {
+pub(crate) async fn serve(
+    sandbox: Sandbox,
+    account: Account,
+    channel: Channel<Msg>,
+    end_of_write: Arc<EndOfWrite>,
+) {
     let (mut messages, output) = channel.split();
-    let code = match Box::pin(run(&sandbox, &account, &mut messages, &output)).await {
+    let code = match Box::pin(run(&sandbox, &account, &mut messages, &output, &end_of_write)).await
+    {
         Ok(code) => code,
         Err(error) => report(&output, &error.to_string()).await,
     };
@@ -43,6 +53,7 @@ async fn run(
     account: &Account,
     messages: &mut ChannelReadHalf,
     output: &Output,
+    end_of_write: &EndOfWrite,
 ) -> Result<u8, Error> {
     let mut command = account.shell();
     loop {
@@ -68,7 +79,7 @@ async fn run(
             _ => {}
         }
     }
-    Box::pin(run_command(sandbox, command, messages, output)).await
+    Box::pin(run_command(sandbox, command, messages, output, end_of_write)).await
 }
 
 async fn run_command(
@@ -76,6 +87,7 @@ async fn run_command(
     command: Command,
     messages: &mut ChannelReadHalf,
     output: &Output,
+    end_of_write: &EndOfWrite,
 ) -> Result<u8, Error> {
     let has_terminal = command.terminal.is_some();
     let mut process = sandbox.spawn(command).await?;
@@ -83,6 +95,8 @@ async fn run_command(
     let send_output = async {
         loop {
             match process.next().await? {
+                // Exec cannot close a single stream. Dropping the process hangs up on it.
+                Event::Stdout(_) if end_of_write.is_output_closed() => return Ok(EXIT_BROKEN_PIPE),
                 Event::Stdout(bytes) => output.data_bytes(bytes).await?,
                 Event::Stderr(bytes) => output.extended_data_bytes(STDERR, bytes).await?,
                 Event::Exited(status) => {

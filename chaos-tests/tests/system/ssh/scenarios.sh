@@ -36,6 +36,12 @@ commands() {
     ssh box.boss cat <large >echoed
     cmp large echoed
     fails 255 'does not exist' ssh missing.boss true
+
+    # A command ends when its output is no longer read.
+    local code=0
+    timeout 30 ssh -F ssh_config box.boss 'while echo $$; do sleep 0.01; done' | head -n 1 >pid || code=$?
+    [ "$code" = 141 ]
+    bossctl exec box -- sh -c "while kill -0 $(<pid); do sleep 0.05; done"
 }
 
 files() {
