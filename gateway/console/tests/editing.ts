@@ -56,6 +56,7 @@ test("escape sequences set colors, and never hide text", () => {
     "a\x1b[1A".repeat(1000),
   );
   assert.equal(plainText("\x1b[01;31m\x1b[Kfound\x1b[m"), "found");
+  assert.equal(plainText("\x1b[31mred\x1b(B\x1b[m"), "red");
 });
 
 test(
@@ -95,7 +96,7 @@ test(
 );
 
 test(
-  "an action on a selection spares hidden and replaced objects",
+  "an action on a selection spares hidden and replaced objects, and an edit survives a replacement",
   asTenant("configmaps", async (page) => {
     await apply(["new", "old-1", "old-2", "old-3"].map((name) => inTeam("ConfigMap", name, "")).join(""));
     await field(page, "Select new").click();
@@ -104,7 +105,7 @@ test(
     await page.getByRole("searchbox").fill("old");
     await see(page, "3 selected");
     await button(page, "Delete").click();
-    await bossctl("delete -n team configmap old-2");
+    await bossctl("delete -n team configmap old-1 old-2");
     await apply(inTeam("ConfigMap", "old-2", ""));
     await button(page.getByRole("dialog"), "Delete").click();
     await see(page.getByRole("alert"), /1 failed.\sConfigMap team\/old-2/);
@@ -115,5 +116,18 @@ test(
     await button(page, "Delete").click();
     await confirm(page, "Delete");
     await see(page, "No configmaps match");
+
+    await button(page, "Clear filters").click();
+    await link(page, "new").click();
+    await button(page, "Edit").click();
+    await review(page, "metadata:", "data: {level: debug}\nmetadata:");
+    await field(page, "Diff").waitFor();
+    await bossctl("delete -n team configmap new");
+    await see(page, "does not exist");
+    await apply(inTeam("ConfigMap", "new", "data: {color: red}"));
+    assert.match(await field(page, "Manifest").inputValue(), /debug/);
+    for (const step of ["Review changes", "Merge and review", "Save"]) await button(page, step).click();
+    await see(page, "Saved new");
+    assert.equal(await get("-n team configmap new", ".data.level} {.data.color"), "debug red");
   }),
 );

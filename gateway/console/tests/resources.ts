@@ -120,6 +120,9 @@ test(
     await see(row(page, "node worker"), "revoked");
 
     await open(page, "Images");
+    await page.getByRole("searchbox").fill("Shell local");
+    await button(region(page, "Node cache"), "Size").click();
+    await see(region(page, "Node cache").locator("[aria-sort]"), "Size");
     await page.getByRole("button", { name: "Remove localhost/shell" }).click();
     await confirm(page, "Remove");
     assert.doesNotMatch(await bossctl("image ls"), /localhost\/shell/);

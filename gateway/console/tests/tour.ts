@@ -16,6 +16,14 @@ const colors =
 const busy = podSpec("while true; do true; done", "resources: {limits: {cpu: 50m}}");
 await apply(deployment("web", colors, "team") + inTeam("Pod", "busy", `spec: ${busy}`));
 await bossctl("scale -n team deployment/web --replicas 2");
+// Names do not imply ownership: that of a ReplicaSet may be truncated, or resemble an unrelated Deployment's.
+const LONG_NAME = "a".repeat(60);
+const job = `{spec: {template: {spec: ${podSpec("echo scheduled run").replace("{", "{restartPolicy: Never, ")}}}}`;
+await apply(
+  deployment(LONG_NAME, "echo long name; sleep 600", "team") +
+    deployment("web-api", "sleep 600", "team").replace("Deployment", "ReplicaSet") +
+    inTeam("CronJob", "report", `spec: {schedule: "* * * * *", jobTemplate: ${job}}`),
+);
 const build = await buildImage();
 
 /** Each page, with a text that shows once it has loaded. */
@@ -31,9 +39,11 @@ const PAGES = {
   [`builds/team/${build}`]: "RUN echo",
   [`builds/team/${build}/logs`]: "built 42",
   tokens: "Create token",
-  "deployments/team/web/logs": "request 7",
+  "deployments/team/web/logs": /2 sandboxes.*request 7/,
+  [`deployments/team/${LONG_NAME}/logs`]: "long name",
   "quotas/team/limits": "3Gi of 4Gi",
   "sandboxes/team/busy/usage": /^[1-9]\d*%$/,
+  "cronjobs/team/report/logs": "scheduled run",
   "namespaces/team": /[1-9][\d.]* seconds/,
   namespaces: "3 GiB",
 };
@@ -45,6 +55,13 @@ async function check(page: Page, name: string): Promise<void> {
   await page.setViewportSize({ width: 375, height: 700 });
   assert.equal(await page.locator("main").evaluate((main) => main.scrollWidth - main.clientWidth), 0, name);
   await page.setViewportSize({ width: 1280, height: 800 });
+}
+
+/** Runs in the page. Unlike a page load, it keeps axe, which is slow to inject. */
+function navigate(url: string): Promise<number> {
+  history.pushState(null, "", url);
+  dispatchEvent(new PopStateEvent("popstate"));
+  return new Promise(requestAnimationFrame);
 }
 
 async function tour(page: Page, user: string, pages: Record<string, string | RegExp>): Promise<void> {
@@ -63,7 +80,7 @@ async function tour(page: Page, user: string, pages: Record<string, string | Reg
   await button(page, "Discard").click();
   await field(page, "YAML").waitFor();
   for (const [path, text] of Object.entries(pages)) {
-    await page.goto(`${path}?ns=team`);
+    await page.evaluate(navigate, `/ui/${path}?ns=team`);
     // Usage totals lag by more than a minute.
     await page.getByRole("main").getByText(text).first().waitFor({ timeout: 120_000 });
     assert.deepEqual(await page.getByRole("alert").allInnerTexts(), [], path);

@@ -1,6 +1,6 @@
 // The actions that open a dialog first.
 
-import { call, rest } from "../api/http.ts";
+import { call, problemOf, rest } from "../api/http.ts";
 import { useLoad } from "../api/load.ts";
 import type { Claim, Workload } from "../api/types.ts";
 import type { Item } from "../api/watch.ts";
@@ -20,7 +20,14 @@ export const podOf = ({ namespace, name, uid }: Item) => ({ namespace, name, uid
 const deletesVolumes = ({ object }: Item, when: "whenDeleted" | "whenScaled") =>
   (object as Workload | undefined)?.spec?.persistentVolumeClaimRetentionPolicy?.[when] === "Delete";
 
-export const deleteObject = (item: Item) => rest("DELETE", restPath(item), { preconditions: { uid: item.uid } });
+/** Succeeds if the object is already gone: it may have expired, or been deleted with its owner. */
+export async function deleteObject(item: Item): Promise<void> {
+  try {
+    await rest("DELETE", restPath(item), { preconditions: { uid: item.uid } });
+  } catch (error) {
+    if (problemOf(error).code !== 404) throw error;
+  }
+}
 
 export const restart = ({ kind, namespace, name }: Item) => call("restart", { kind, namespace, name });
 

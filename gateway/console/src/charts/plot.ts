@@ -31,7 +31,7 @@ export function createPlot(
   const observer = new ResizeObserver(() => plot.setSize(size()));
   const options: UPlot.Options = {
     ...size(),
-    padding: [8, 24, 0, 0],
+    padding: [8, 32, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false } },
     scales: {
@@ -41,7 +41,8 @@ export function createPlot(
     axes: [
       {
         ...axis,
-        size: 26,
+        size: 28,
+        gap: 9,
         space: 90,
         grid: { show: false },
         values: (_, times, __, ___, step) => times.map((at) => clock(at, step)),

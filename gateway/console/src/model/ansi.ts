@@ -2,9 +2,9 @@
 
 /** Limits the elements that one line adds to the page. */
 const SPANS_MAX = 64;
-/** Select Graphic Rendition, and the Erase in Line that grep and gcc print after it. */
+/** Select Graphic Rendition, the Erase in Line that grep and gcc add, and the character set reset of `tput sgr0`. */
 // eslint-disable-next-line no-control-regex -- escape sequences begin with a control character
-const SEQUENCE = /\x1b\[(?:([\d;:]{0,64})m|0?K)/g;
+const SEQUENCE = /\x1b\[(?:([\d;:]{0,64})m|0?K)|\x1b\(B/g;
 
 export interface Span {
   text: string;

@@ -8,6 +8,7 @@ import { Icon } from "../../components/Icon.tsx";
 import { fieldText, FormDialog, showDialog } from "../../components/overlays.tsx";
 import { sorted, Table, type Column } from "../../components/Table.tsx";
 import { bytes, plural, quantity, visible } from "../../model/format.ts";
+import { matcher } from "../../model/search.ts";
 import { useParam } from "../../router.ts";
 import { useListed } from "../lists/useListed.ts";
 
@@ -25,7 +26,7 @@ const COLUMNS: Column<Row>[] = [
   { title: "Name", class: "name", cell: (row) => visible(row.name), order: (row) => row.name },
   { title: "Digest", width: 180, class: "wide mono", cell: (row) => row.digest.slice(0, 19) },
   { title: "Source", width: 100, class: "wide", cell: (row) => (row.imported ? "Imported" : "Pulled") },
-  { title: "Size", width: 100, cell: (row) => bytes(quantity(row.size)) },
+  { title: "Size", width: 100, cell: (row) => bytes(quantity(row.size)), order: (row) => quantity(row.size) },
 ];
 
 function rowsOf(image: Image): Row[] {
@@ -37,6 +38,8 @@ export function NodeImages() {
   const can = useRights("");
   const [chosen, choose] = useParam("node");
   const [query] = useParam("q");
+  const [chosenSort, setSort] = useParam("cacheSort");
+  const sort = chosenSort || "Name";
   const nodes = useListed(["Node"])
     .items.map((item) => item.name)
     .filter((name) => can?.("get", "nodes/images", name))
@@ -47,10 +50,11 @@ export function NodeImages() {
   });
   if (!node) return null;
   const all = data?.images.flatMap(rowsOf) ?? [];
+  const matches = matcher(query);
   const rows = sorted(
-    all.filter((row) => row.name.includes(query.trim())),
+    all.filter((row) => matches(row.name.toLowerCase())),
     COLUMNS,
-    "Name",
+    sort,
   );
   const mayDelete = can?.("delete", "nodes/images", node);
   const remove = ({ name }: Row) => (
@@ -79,8 +83,19 @@ export function NodeImages() {
   return (
     <Card title="Node cache" aside={controls}>
       <Failure problem={error} />
-      {rows.length > 0 && <Table label={`Images on ${node}`} columns={columns} rows={rows} keyOf={(row) => row.name} />}
-      {rows.length === 0 && !error && (data ? <Empty>No images</Empty> : <Loading />)}
+      {rows.length > 0 && (
+        <Table
+          label={`Images on ${node}`}
+          columns={columns}
+          rows={rows}
+          keyOf={(row) => row.name}
+          sort={sort}
+          onSort={setSort}
+        />
+      )}
+      {rows.length === 0 &&
+        !error &&
+        (data ? <Empty>{all.length > 0 ? "No images match" : "No images"}</Empty> : <Loading />)}
     </Card>
   );
 }

@@ -9,6 +9,7 @@ import { sorted, Table } from "../../components/Table.tsx";
 import { count } from "../../model/format.ts";
 import { healthOf, memoized } from "../../model/health.ts";
 import { isClusterScoped, KINDS } from "../../model/kinds.ts";
+import { matcher } from "../../model/search.ts";
 import { navigate, useParam, withQuery } from "../../router.ts";
 import type { List } from "./lists.tsx";
 import { useListed } from "./useListed.ts";
@@ -39,8 +40,8 @@ export function ListPage({ list }: { list: List }) {
   const sort = chosenSort || list.sort;
   const all = useMemo(() => sorted(items.filter(isListed), columns, sort), [items, columns, sort]);
   const found = useMemo(() => {
-    const words = query.toLowerCase().split(/\s+/).filter(Boolean);
-    return words.length === 0 ? all : all.filter((item) => words.every((word) => searchText(item).includes(word)));
+    const matches = matcher(query);
+    return query ? all.filter((item) => matches(searchText(item))) : all;
   }, [all, query]);
 
   const states: Record<string, string> = list.states ?? STATES;

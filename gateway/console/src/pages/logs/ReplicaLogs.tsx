@@ -8,9 +8,9 @@ import { useWatch, type Item } from "../../api/watch.ts";
 import { Failure } from "../../components/basics.tsx";
 import { plural, visible } from "../../model/format.ts";
 import { Lines } from "../../model/lines.ts";
-import { membership } from "../../model/members.ts";
 import { containersOf } from "../../model/pod.ts";
 import { useParam } from "../../router.ts";
+import { useMembership } from "../lists/useMembership.ts";
 import { LogView } from "./LogView.tsx";
 
 /** Each log is a stream. A socket has 64, and the servers let one user read 50 logs at once. */
@@ -21,7 +21,7 @@ export function ReplicaLogs({ item }: { item: Item }) {
   const { namespace } = item;
   const [container, setContainer] = useParam("container");
   const { items, error } = useWatch(["Pod"], { namespace });
-  const belongs = membership(item);
+  const belongs = useMembership(item);
   const all = items.filter((pod) => pod.cells.NODE && belongs?.(pod)).sort((a, b) => b.created - a.created);
   const pods = all.slice(0, REPLICAS_MAX);
   const newest = useWatch<Pod>(pods[0] ? ["Pod"] : [], { namespace, name: pods[0]?.name }).items[0]?.object;
@@ -62,7 +62,7 @@ export function ReplicaLogs({ item }: { item: Item }) {
 
 /** Follows one log while it is mounted, and shows why that fails. */
 function Replica({
-  pod: { namespace, name, cells },
+  pod: { namespace, name, cells, health },
   container,
   cursor,
 }: {
@@ -77,5 +77,7 @@ function Replica({
     () => followLog({ namespace, name, container, tail: TAIL }, cursor, setProblem),
     [namespace, name, container, cursor, execution],
   );
-  return problem && <p class="muted">{visible(`${name}: ${problem.message}`)}</p>;
+  // A stream from an unreachable node may stall without an error.
+  const message = health?.label === "Unknown" ? health.cause : problem?.message;
+  return message && <p class="muted">{visible(`${name}: ${message}`)}</p>;
 }

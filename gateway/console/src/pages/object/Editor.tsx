@@ -37,7 +37,10 @@ interface Props {
 
 const LINE_CLASSES: Record<string, string> = { "+": "added", "-": "removed", "@": "muted" };
 
-/** Unsaved edits by uid, so that a look at another page does not lose them. They are not stored: they may hold Secrets. */
+/**
+ * Unsaved edits by kind, namespace and name, so that they survive navigation and the replacement of the object.
+ * They stay in memory, because they may hold Secrets.
+ */
 const drafts = new Map<string, Draft>();
 
 const keyOf = ({ kind, namespace, name }: Item) => ({ kind, namespace, name });
@@ -57,7 +60,8 @@ export function Editor({ item, onClose }: Props) {
 }
 
 function Form({ item, loaded, onClose }: Props & { loaded: string }) {
-  const [draft, setDraft] = useState(drafts.get(item.uid) ?? { original: loaded, text: loaded });
+  const draftKey = JSON.stringify(keyOf(item));
+  const [draft, setDraft] = useState(drafts.get(draftKey) ?? { original: loaded, text: loaded });
   const [outcome, setOutcome] = useState<Outcome>();
   const task = useTask();
   const isChanged = draft.text !== draft.original;
@@ -67,13 +71,13 @@ function Form({ item, loaded, onClose }: Props & { loaded: string }) {
     return () => removeEventListener("beforeunload", warn);
   }, [isChanged]);
   const edit = (next: Draft) => {
-    if (next.text === next.original) drafts.delete(item.uid);
-    else drafts.set(item.uid, next);
+    if (next.text === next.original) drafts.delete(draftKey);
+    else drafts.set(draftKey, next);
     setDraft(next);
     setOutcome(undefined);
   };
   const close = () => {
-    drafts.delete(item.uid);
+    drafts.delete(draftKey);
     onClose();
   };
   const submit = (sent: Draft, dryRun: boolean) =>

@@ -10,7 +10,7 @@ import { Empty, Failure, Loading, Status, Title } from "../../components/basics.
 import { Icon } from "../../components/Icon.tsx";
 import { visible } from "../../model/format.ts";
 import { healthOf } from "../../model/health.ts";
-import { KINDS, pageOf, titleOf, type Kind } from "../../model/kinds.ts";
+import { KINDS, pageOf, titleOf, WORKLOADS, type Kind } from "../../model/kinds.ts";
 import { link, navigate } from "../../router.ts";
 import { BuildLogs } from "../images/Build.tsx";
 import { LISTS } from "../lists/lists.tsx";
@@ -27,7 +27,7 @@ import { Editor } from "./Editor.tsx";
 import { Manifest } from "./Manifest.tsx";
 import { Summary } from "./Summary.tsx";
 
-const REPLICATED: Kind[] = ["Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "Job", "Service"];
+const REPLICATED: Kind[] = [...WORKLOADS, "Service"];
 
 interface Props {
   kind: Kind;

@@ -19,10 +19,10 @@ import { UsageCharts } from "../../charts/UsageCharts.tsx";
 import { bytes, count, millis, quantity, unixSeconds, visible } from "../../model/format.ts";
 import { healthOf, progress } from "../../model/health.ts";
 import { ownerOf } from "../../model/kinds.ts";
-import { membership } from "../../model/members.ts";
 import { BuildSteps } from "../images/Build.tsx";
 import { imagesOf, POD_COLUMNS, portsOf, WORKLOAD_COLUMNS } from "../lists/columns.tsx";
 import { useListed } from "../lists/useListed.ts";
+import { useMembership } from "../lists/useMembership.ts";
 import { NamespaceResources } from "../namespace/Namespace.tsx";
 import { Quotas } from "../namespace/quotas.tsx";
 import { Data } from "./Data.tsx";
@@ -205,7 +205,7 @@ function Contents({ item }: { item: Item }) {
 export function Summary({ item }: { item: Item }) {
   const node = item.kind === "Node" && (item.object as Node);
   const total = (node && node.status?.allocatable) || {};
-  const belongs = membership(item);
+  const belongs = useMembership(item);
   return (
     <>
       {node && healthOf(item).label !== "NotReady" && (
