@@ -34,7 +34,8 @@ pub async fn sample() -> Result<Sample, BoxError> {
     let measure = || net::in_new_namespaces(async || Box::pin(measure_sandboxes()).await);
     let mut sample = tokio::task::block_in_place(measure)??;
     let scheduling = Box::pin(measure_cost(async {
-        let spec = Spec { servers: 3, nodes: 100, ..Spec::default() };
+        // This load saturates a small machine, where shorter timeouts would measure elections.
+        let spec = Spec { servers: 3, nodes: 100, profile: "slow-disk", ..Spec::default() };
         let load = SchedulingLoad { replicas: 1_000, rounds: 3, background: Vec::new() };
         Ok(measure_scheduling(spec, load).await?.binding_times())
     }));
