@@ -156,7 +156,8 @@ test-long: deps
 	./.ci/kubernetes
 	./.ci/kubernetes-programs
 	./.ci/harnesses
-	$(CARGO) nextest run --locked --ignore-default-filter -E 'test(/(^|::)long::/)'
+	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-node) and test(/(^|::)long::/)'
+	$(CARGO) nextest run --locked --ignore-default-filter -E 'not package(boss-node) and test(/(^|::)long::/)'
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 	$(MAKE) test-dist
