@@ -21,7 +21,7 @@ use self::words::ReleasedValues;
 use crate::v1::Object;
 
 /// The apply versions before the newest, each with the list of fields that its servers know.
-const RELEASED: [(u32, &str); 7] = [
+const RELEASED: [(u32, &str); 8] = [
     (5, include_str!("released/5.txt")),
     (6, include_str!("released/6.txt")),
     (7, include_str!("released/7.txt")),
@@ -29,9 +29,10 @@ const RELEASED: [(u32, &str); 7] = [
     (9, include_str!("released/9.txt")),
     (10, include_str!("released/10.txt")),
     (11, include_str!("released/11.txt")),
+    (12, include_str!("released/12.txt")),
 ];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 12;
+pub const NEWEST: u32 = 13;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

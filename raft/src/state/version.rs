@@ -102,6 +102,10 @@ pub(super) const EXTENSIONS: ApplyVersion = ApplyVersion(11);
 /// Since this version there are image volumes and usage records. Older servers would drop them.
 const IMAGE_VOLUMES: ApplyVersion = ApplyVersion(12);
 
+/// Since this version pods hibernate and move, and there are storage snapshots. A hibernated pod
+/// frees its requests, and a claim can be bound to another node.
+pub(super) const HIBERNATION: ApplyVersion = ApplyVersion(13);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -110,7 +114,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = IMAGE_VOLUMES;
+    pub const NEWEST: Self = HIBERNATION;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -129,6 +133,8 @@ impl ApplyVersion {
     pub const WITH_EXTENSIONS: Self = EXTENSIONS;
     /// The first version with image volumes and usage records.
     pub const WITH_IMAGE_VOLUMES: Self = IMAGE_VOLUMES;
+    /// The first version with hibernation, moves and storage snapshots.
+    pub const WITH_HIBERNATION: Self = HIBERNATION;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 
