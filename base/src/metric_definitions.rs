@@ -189,6 +189,10 @@ pub mod server {
         Gauge NODE_CERTIFICATES_EXPIRY: Seconds = "boss_server_node_certificates_first_expiry_timestamp_seconds";
         /// The earliest expiry among the CAs that this server trusts, in seconds since the epoch.
         Gauge AUTHORITIES_EXPIRY: Seconds = "boss_server_authorities_first_expiry_timestamp_seconds";
+        /// 1 while this server cannot use its bucket.
+        Gauge BUCKET_FAILING: Count = "boss_server_bucket_failing";
+        /// Time of the newest backup in the bucket, in seconds since the epoch, on the leader.
+        Gauge BACKUP_TIMESTAMP: Seconds = "boss_server_last_backup_timestamp_seconds";
         /// Records written to the audit log.
         Counter AUDIT_RECORDS: Count = "boss_server_audit_records_total";
         /// Audit records dropped because the disk was full or slow.

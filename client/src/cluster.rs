@@ -9,7 +9,10 @@ use boss_proto::{
 };
 use tonic::Streaming;
 
-use crate::{Client, Error, error::Detail};
+use crate::{Client, Deadlines, Error, error::Detail};
+
+/// The time in which the leader must have written a backup.
+const BACKUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 
 impl Client {
     /// Returns the state of the control plane, as one server sees it.
@@ -174,6 +177,15 @@ impl Client {
             ClusterClient::new(channel).transfer_leader(request).await
         };
         self.unary(request, send).await
+    }
+
+    /// Makes the leader write a backup to the cluster's bucket.
+    pub async fn back_up(&self) -> Result<v1::BackupResponse, Error> {
+        let send =
+            |channel, request| async move { ClusterClient::new(channel).backup(request).await };
+        let deadlines =
+            Deadlines { attempt: BACKUP_TIMEOUT, overall: BACKUP_TIMEOUT, ..self.deadlines() };
+        self.with_deadlines(deadlines).unary(v1::BackupRequest {}, send).await
     }
 
     /// Discards the watch history up to a revision, or all of it with `None`.

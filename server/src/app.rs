@@ -38,6 +38,7 @@ use crate::{
     api::middleware::{AuthorizeLayer, ListenerKind},
     audit::Audit,
     auth::{AccessChanges, Authenticator, oidc},
+    bucket::Storage,
     config::Config,
     controllers,
     flow_control::FlowControl,
@@ -160,6 +161,8 @@ impl App {
         let join_settings = identity::join_settings(&config)?;
         let sealer = Sealer::load(config.cluster_id.clone(), config.sealing_keys.clone())?;
         sealer.reload_on_change(&groups.all);
+        let storage = Storage::new(sealer.clone(), config.bucket.clone(), &config.cluster_id)?;
+        storage.start_probing(&groups.all, config.id);
         let provider = config.oidc.clone().map(oidc::Provider::load).transpose()?;
         if let Some(provider) = &provider {
             provider.reload_on_change(&groups.all);
@@ -214,6 +217,7 @@ impl App {
             peers: peers.clone(),
             cluster_id: config.cluster_id.clone(),
             server_id: config.id,
+            storage: storage.clone(),
         });
         let webhooks = Webhooks::start(WebhooksDeps {
             raft: raft.clone(),
@@ -233,6 +237,7 @@ impl App {
             identity: identity.clone(),
             cluster_id: config.cluster_id.clone(),
             join_settings,
+            storage,
             audit: audit.clone(),
         });
         let certificate_manager = CertificateManager {

@@ -117,6 +117,8 @@ pub struct Config {
     pub lifetimes: Lifetimes,
     /// The keys that seal Secrets. Without them, this server can neither store nor read one.
     pub sealing_keys: Option<PathBuf>,
+    /// The bucket for backups and snapshots, if any.
+    pub bucket: Option<boss_bucket::Settings>,
     /// The election timing, which determines how fast a lost leader is replaced.
     pub profile: ElectionProfile,
     /// The way in which a leader confirms its leadership before serving a read.
@@ -200,6 +202,7 @@ struct PartialConfig {
     ca_key: Option<PathBuf>,
     lifetimes: Option<Lifetimes>,
     sealing_keys: Option<PathBuf>,
+    bucket: Option<boss_bucket::Settings>,
     profile: Option<ElectionProfile>,
     reads: Option<ReadMode>,
     apply_version_max: Option<ApplyVersion>,
@@ -257,6 +260,7 @@ impl PartialConfig {
         let sealing_keys =
             sealing.text("keys", problems).map(path).or_else(|| systemd_sealing_keys(args));
         sealing.finish(problems);
+        let bucket = boss_bucket::Settings::read(&mut root, config_dir, problems);
 
         let (profile, reads, apply_version_max, log) = read_raft(&mut root, args, problems);
         let store = read_store(&mut root, problems);
@@ -288,6 +292,7 @@ impl PartialConfig {
             ca_key,
             lifetimes,
             sealing_keys,
+            bucket,
             profile,
             reads,
             apply_version_max,
@@ -321,6 +326,7 @@ impl PartialConfig {
             ca_key: self.ca_key,
             lifetimes: self.lifetimes?,
             sealing_keys: self.sealing_keys,
+            bucket: self.bucket,
             profile: self.profile?,
             reads: self.reads?,
             apply_version_max: self.apply_version_max?,

@@ -20,6 +20,7 @@ pub mod api;
 mod api_proxy;
 pub mod audit;
 pub mod auth;
+pub mod bucket;
 mod builds;
 mod derived_pod;
 pub mod flow_control;

@@ -59,6 +59,8 @@ pub struct MembersDeps {
     pub join_settings: JoinSettings,
     /// The audit log.
     pub audit: Audit,
+    /// The bucket, which receives backups.
+    pub storage: crate::bucket::Storage,
 }
 
 /// The settings that a joining server needs besides its certificate.

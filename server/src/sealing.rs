@@ -101,6 +101,11 @@ impl Sealer {
         });
     }
 
+    /// Returns the loaded keys.
+    pub(crate) fn keys(&self) -> Arc<KeyRing> {
+        self.0.keys.load_full()
+    }
+
     /// Returns the ids of the loaded keys, newest first.
     #[must_use]
     pub fn key_ids(&self) -> Vec<String> {

@@ -112,6 +112,7 @@ impl ClusterCredentials {
             ca_key: None,
             lifetimes: Default::default(),
             sealing_keys: Some(self.dir.join("sealing.keys")),
+            bucket: None,
             profile: ElectionProfile::Standard,
             reads,
             apply_version_max: boss_raft::ApplyVersion::NEWEST,

@@ -20,6 +20,21 @@ pub enum Snapshot {
         #[arg(long, value_name = "DIR", conflicts_with = "keep")]
         data_dir: Option<PathBuf>,
     },
+    /// Make the leader write a backup to the cluster's bucket now
+    Backup,
+    /// List the backups in the cluster's bucket; needs no running server
+    List(ServerConfig),
+    /// Download a backup from the cluster's bucket, decrypt it and verify it; needs no running server
+    Fetch {
+        /// The snapshot file to write, which must not exist
+        file: PathBuf,
+        /// Name of the backup [default: the newest]
+        #[arg(long, value_name = "NAME")]
+        backup: Option<String>,
+        /// The location of the bucket and the keys
+        #[command(flatten)]
+        config: ServerConfig,
+    },
     /// Verify the integrity of a snapshot file and show its contents; works offline
     Verify {
         /// The snapshot file
@@ -30,6 +45,14 @@ pub enum Snapshot {
     },
     /// Restore a snapshot into the data directory of one new server; this starts a new incarnation of the cluster
     Restore(RestoreSnapshot),
+}
+
+/// The configuration file from which a command takes the bucket and the keys.
+#[derive(Debug, Clone, Args)]
+pub struct ServerConfig {
+    /// A server's configuration file, which names the bucket and the sealing keys
+    #[arg(long, value_name = "FILE", default_value = "/etc/boss/server.toml")]
+    pub server_config: PathBuf,
 }
 
 /// The arguments of `bossctl cluster snapshot restore`.

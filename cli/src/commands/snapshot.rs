@@ -1,6 +1,7 @@
-//! `bossctl cluster snapshot`: saves the whole registry to a file, verifies such a file, and
-//! restores a cluster from it.
+//! `bossctl cluster snapshot`: saves the whole registry to a file, verifies such a file, fetches
+//! one from the bucket, and restores a cluster from it.
 
+mod bucket;
 mod series;
 
 use std::{
@@ -40,6 +41,11 @@ pub(super) async fn run(args: Snapshot, global: &Global) -> Result<Exit, Failure
         Snapshot::Save { file, keep: None, .. } => save(&file, &Session::open(global)?).await,
         Snapshot::Save { file: dir, keep: Some(count), .. } => {
             save_next(&dir, count, &Session::open(global)?).await
+        }
+        Snapshot::Backup => bucket::back_up(&Session::open(global)?).await,
+        Snapshot::List(config) => Box::pin(bucket::list(&config.server_config)).await,
+        Snapshot::Fetch { file, backup, config } => {
+            Box::pin(bucket::fetch(&file, backup, &config.server_config)).await
         }
         Snapshot::Verify { file, output } => verify(&file, output),
         Snapshot::Restore(args) => restore(args).await,

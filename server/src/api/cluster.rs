@@ -108,7 +108,8 @@ impl ClusterService {
             server.lag_entries = last_log_index.saturating_sub(server.applied_index);
         }
         let leader_alarm = leader.is_none().then(|| no_leader_alarm(&servers));
-        let alarms = leader_alarm.into_iter().chain(servers.iter().flat_map(alarms_of)).collect();
+        let alarms = leader_alarm.into_iter().chain(servers.iter().flat_map(alarms_of));
+        let alarms = alarms.chain(crate::bucket::alarms(&servers)).collect();
         Ok(ClusterStatusResponse {
             cluster_id: self.cluster_id.to_string(),
             incarnation: self.raft.view().incarnation().to_string(),
@@ -190,6 +191,7 @@ pub(super) fn describe(raft: &Handle, members: &Members) -> ServerStatus {
     };
     members.describe_certificate(&mut server_status);
     members.describe_audit(&mut server_status);
+    members.0.storage.describe(&mut server_status);
     server_status
 }
 
@@ -315,6 +317,13 @@ impl Cluster for ClusterService {
         let chunks = futures_util::stream::try_unfold(snapshot.file, next_chunk);
         let header = futures_util::stream::once(async { Ok(saved_part(Part::Header(header))) });
         Ok(Response::new(Box::pin(header.chain(chunks))))
+    }
+
+    async fn backup(
+        &self,
+        request: Request<v1::BackupRequest>,
+    ) -> Result<Response<v1::BackupResponse>, Status> {
+        self.run_on_leader(LeaderRpc::Backup, &request).await
     }
 
     async fn check_hashes(

@@ -33,6 +33,9 @@ pub enum BuildError {
     /// The keys that seal secrets cannot be used.
     #[error("sealing.keys: {0}")]
     SealingKeys(#[from] BadKeys),
+    /// The bucket's settings cannot be used.
+    #[error(transparent)]
+    Bucket(#[from] boss_bucket::Error),
     /// A port is in use, or binding it is not permitted.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -62,6 +65,7 @@ impl BuildError {
             | Self::Certificate { .. }
             | Self::TokenKey(_)
             | Self::SealingKeys(_)
+            | Self::Bucket(_)
             | Self::Oidc(_) => true,
             Self::Listen(_) | Self::Audit { .. } | Self::Raft(_) => false,
         }

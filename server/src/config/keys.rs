@@ -80,6 +80,27 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     ("sealing.keys", "file with the sealing keys that encrypt secrets at rest, newest first"),
     (
+        "bucket.endpoint",
+        "URL of the S3-compatible service, such as `https://s3.eu-west-1.amazonaws.com`",
+    ),
+    ("bucket.name", "name of the bucket, which must exist"),
+    ("bucket.region", "region of the bucket; default `us-east-1`"),
+    (
+        "bucket.credentials",
+        "file with `aws_access_key_id` and `aws_secret_access_key`, readable by its owner only",
+    ),
+    ("bucket.ca", "CA certificates of the service; default: the system's"),
+    ("bucket.timeout_seconds", "timeout of each request to the bucket, 1 to 3600; default 60"),
+    (
+        "bucket.backup_interval_seconds",
+        "interval between backups of the registry; default 3600, 0 for none",
+    ),
+    ("bucket.backups_kept", "number of backups to keep, 1 to 1000; default 30"),
+    (
+        "bucket.pod_snapshots",
+        "whether built images, and pod snapshots without a `location`, are stored in the bucket too; default false",
+    ),
+    (
         "raft.profile",
         "election timing, which decides how fast a lost leader is replaced: `fast`, `standard` (default) or `slow-disk`",
     ),

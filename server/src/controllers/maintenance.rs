@@ -2,6 +2,7 @@
 
 pub(crate) mod api_services;
 pub(crate) mod bootstrap;
+pub(crate) mod bucket;
 pub(crate) mod credential_ca;
 pub(crate) mod definitions;
 pub(crate) mod event_retention;

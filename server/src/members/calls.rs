@@ -44,6 +44,7 @@ pub(crate) enum LeaderRpc {
     CreateJoinToken,
     RevokeJoinToken,
     Compact,
+    Backup,
     CheckHashes,
     Join,
     JoinNode,
@@ -54,7 +55,7 @@ pub(crate) enum LeaderRpc {
 }
 
 impl LeaderRpc {
-    const ALL: [(Self, &'static str); 15] = [
+    const ALL: [(Self, &'static str); 16] = [
         (Self::AddServer, "/boss.v1.Cluster/AddServer"),
         (Self::RemoveServer, "/boss.v1.Cluster/RemoveServer"),
         (Self::ReplaceServer, "/boss.v1.Cluster/ReplaceServer"),
@@ -63,6 +64,7 @@ impl LeaderRpc {
         (Self::CreateJoinToken, "/boss.v1.Cluster/CreateJoinToken"),
         (Self::RevokeJoinToken, "/boss.v1.Cluster/RevokeJoinToken"),
         (Self::Compact, "/boss.v1.Cluster/Compact"),
+        (Self::Backup, "/boss.v1.Cluster/Backup"),
         (Self::CheckHashes, "/boss.v1.Cluster/CheckHashes"),
         (Self::Join, "/boss.v1.ServerJoin/Join"),
         (Self::JoinNode, "/boss.v1.NodeJoin/Join"),
@@ -336,6 +338,7 @@ impl Members {
                 encode(&self.revoke_token(&caller, decode(request)?).await?)
             }
             LeaderRpc::Compact => encode(&self.compact(&caller, decode(request)?).await?),
+            LeaderRpc::Backup => encode(&self.back_up().await?),
             LeaderRpc::CheckHashes => encode(&self.check_hashes().await?),
             LeaderRpc::RenewNode => encode(&self.renew_node(identity, decode(request)?).await?),
             LeaderRpc::RevokeCertificates => {

@@ -1,5 +1,5 @@
-//! Registry-wide maintenance operations: compacting old revisions, and comparing the members' state
-//! hashes.
+//! Registry-wide maintenance operations: compacting old revisions, backing up to the bucket, and
+//! comparing the members' state hashes.
 
 use std::time::Duration;
 
@@ -37,6 +37,12 @@ impl Members {
         let floor = self.0.raft.view().history().floor().0;
         self.snapshot_all().await;
         Ok(v1::CompactResponse { floor })
+    }
+
+    pub(crate) async fn back_up(&self) -> Result<v1::BackupResponse, Error> {
+        let result = self.0.storage.back_up(&self.0.raft, &*self.0.clock).await;
+        // Avoid `Unavailable`, which a client would retry for as long as a backup may take.
+        result.map_err(|error| Error::Precondition(error.to_string()))
     }
 
     pub(crate) async fn check_hashes(&self) -> Result<v1::CheckHashesResponse, Error> {

@@ -17,7 +17,7 @@ use boss_proto::{
 };
 use boss_raft::state::{View, rbac::Attributes};
 use futures_util::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     stream::{BoxStream, FuturesUnordered},
 };
 use tokio_util::io::ReaderStream;
@@ -131,13 +131,21 @@ impl PodSnapshots for PodSnapshotsService {
         authorize(&view, &identity, &Attributes::for_object("get", &key)).map_err(Error::from)?;
         let (snapshot_uid, status) = usable_snapshot(&view, &key)?;
         check_layer(&key, status, &digest)?;
-        let call = Body::Send(v1::SendBlobCall { snapshot_uid, digest, ..Default::default() });
+        let call = Body::Send(v1::SendBlobCall {
+            snapshot_uid: snapshot_uid.clone(),
+            digest: digest.clone(),
+            ..Default::default()
+        });
         let mut failure = Error::Precondition(format!("no node has a copy of {key}"));
         for node in ready_first(&view, status.nodes.clone()) {
             match self.sessions.snapshot_rpc(&identity.uid, &node, call.clone()).await {
                 Ok((_, frames)) => return Ok(Response::new(blob_chunks(frames))),
                 Err(error) => failure = error.into(),
             }
+        }
+        if status.in_bucket {
+            let chunks = self.sessions.bucket_chunks(&view, &key.namespace, &snapshot_uid, &digest);
+            return Ok(Response::new(chunks.await?));
         }
         Err(failure.into())
     }
@@ -179,7 +187,30 @@ impl PodSnapshots for PodSnapshotsService {
 }
 
 impl Sessions {
-    /// Fails unless the caller may use the snapshot, and a node has all of its files now.
+    /// Streams a blob of a snapshot from the bucket.
+    async fn bucket_chunks(
+        &self,
+        view: &View,
+        namespace: &str,
+        snapshot_uid: &str,
+        digest: &str,
+    ) -> Result<BoxStream<'static, Result<v1::BlobChunk, Status>>, Error> {
+        // Avoid `Unavailable`, which a client would retry instead of reporting the reason.
+        let refuse = |error: boss_bucket::Error| Error::Precondition(error.to_string());
+        let read = self.storage().read_blob(view, namespace, snapshot_uid, digest);
+        let parts = Box::pin(read).await.map_err(refuse)?;
+        let chunks = parts.map_err(move |error| Status::from(refuse(error))).map_ok(|part| {
+            let starts = (0..part.len()).step_by(EXEC_MESSAGE_BYTES_MAX);
+            futures_util::stream::iter(starts.map(move |start| {
+                let end = part.len().min(start + EXEC_MESSAGE_BYTES_MAX);
+                Ok::<_, Status>(v1::BlobChunk { data: part.slice(start..end) })
+            }))
+        });
+        Ok(chunks.try_flatten().boxed())
+    }
+
+    /// Fails unless the caller may use the snapshot, and a node or the bucket has all of its files
+    /// now.
     pub(crate) async fn verify_snapshot(
         self: &Arc<Self>,
         view: &View,
@@ -198,6 +229,13 @@ impl Sessions {
             if matches!(response, Ok(Ok((listed, _))) if listed.uids.contains(&uid)) {
                 return Ok(());
             }
+        }
+        if status.in_bucket {
+            let repository = self.storage().bucket()?.namespace(&key.namespace);
+            for name in repository.references(&uid).await? {
+                repository.size(&name).await?;
+            }
+            return Ok(());
         }
         let message = format!(
             "no reachable node has an intact copy of {key}: restore a node that has one, or take a new snapshot"

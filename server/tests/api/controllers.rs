@@ -85,6 +85,12 @@ impl Leader {
             peers: peers.clone(),
             cluster_id: cluster_id.clone(),
             server_id: id,
+            storage: boss_server::bucket::Storage::new(
+                Sealer::load(cluster_id.clone(), None).unwrap(),
+                None,
+                &cluster_id,
+            )
+            .unwrap(),
         });
         let placer = PlaceOnCreate::default();
         controllers::start(&controllers::ControllerDeps {

@@ -378,6 +378,7 @@ fn config(
         ca_key: None,
         lifetimes: Default::default(),
         sealing_keys: Some(dir.join("sealing.keys")),
+        bucket: None,
         profile: ElectionProfile::Standard,
         reads: boss_raft::ReadMode::default(),
         apply_version_max: boss_raft::ApplyVersion::NEWEST,

@@ -11,7 +11,8 @@ pub(super) fn cells(snapshot: &v1::PodSnapshot, wide: bool, now: u64) -> Vec<Str
     let [name, created] = name_and_age(snapshot.metadata.as_ref(), now);
     let spec = snapshot.spec.clone().unwrap_or_default();
     let status = snapshot.status.clone().unwrap_or_default();
-    let copies = format!("{}/{}", status.nodes.len(), spec.replicas.unwrap_or_default());
+    let bucket = if status.in_bucket { "+bucket" } else { "" };
+    let copies = format!("{}/{}{bucket}", status.nodes.len(), spec.replicas.unwrap_or_default());
     let phase = Phase::of(snapshot).to_string();
     let mut cells = vec![name, phase, spec.pod_name, round_size(&status.size), copies, created];
     if wide {

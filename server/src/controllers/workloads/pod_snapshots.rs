@@ -1,10 +1,11 @@
-//! The PodSnapshot controller: captures snapshots, replicates them to other nodes, replaces lost
-//! copies, and deletes expired snapshots. Nodes are notified of a deletion and remove the blobs
-//! themselves.
+//! The PodSnapshot controller: captures snapshots, replicates them to other nodes and the bucket,
+//! replaces lost copies, and deletes expired snapshots. Nodes are notified of a deletion and remove
+//! the blobs themselves.
 
 mod calls;
-mod copies;
+pub(super) mod copies;
 pub(crate) mod source;
+mod uploads;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -27,6 +28,7 @@ use self::{
     calls::{Purpose, SnapshotCall, SnapshotCalls, SnapshotProgress},
     copies::{SnapshotNode, set_phase},
     source::Source,
+    uploads::Uploads,
 };
 use crate::{
     controllers::{
@@ -63,6 +65,7 @@ pub(crate) struct PodSnapshots {
     events: Recorder,
     changes: Changes,
     calls: SnapshotCalls,
+    uploads: Uploads,
     /// The progress of each snapshot, by uid.
     progress: HashMap<String, SnapshotProgress>,
     last_check_ms: u64,
@@ -88,6 +91,7 @@ impl PodSnapshots {
     pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
         Self {
             changes: context.leader.changes(&[Kind::PodSnapshot]),
+            uploads: Uploads::new(context.leader.clone(), Arc::clone(&context.sessions)),
             leader: context.leader,
             clock: context.clock,
             events: context.events,
@@ -123,6 +127,7 @@ impl PodSnapshots {
         if is_for_fork && age_ms(record, round.now_ms) < FORK_DELAY_MS {
             return status;
         }
+        self.uploads.record_success(uid, &mut status);
         let reports = &mut self.progress.entry(uid.clone()).or_default().reports;
         // Drop the reports that the stored status already reflects.
         reports.missing.retain(|node| status.nodes.contains(node));
@@ -132,6 +137,7 @@ impl PodSnapshots {
         let assigned = [&status.nodes[..], &status.pending_nodes[..]].concat();
         let replicas = spec.replicas.unwrap_or(REPLICAS_DEFAULT) as usize;
         let store_targets = copies::plan(uid, replicas, &mut status, &round.nodes, reports);
+        self.uploads.advance(round, record, snapshot, &mut status);
         // A node may fetch the blobs only after the stored status lists it.
         for node in store_targets.into_iter().filter(|node| assigned.contains(node)) {
             self.calls.start(
@@ -198,6 +204,7 @@ impl PodSnapshots {
                             pod_uid: spec.pod_uid.clone(),
                             container: source::container_with_user(pod, &spec.container),
                             bytes_max: *quota_left,
+                            memory: spec.memory,
                         })
                     });
                     // Do not write a status yet: it would only delay the write of the result.
@@ -242,6 +249,7 @@ impl PodSnapshots {
     /// Forgets deleted snapshots and notifies their nodes. An unreachable node catches up by itself
     /// later.
     fn forget_deleted(&mut self, existing: &HashSet<&String>) {
+        self.uploads.retain(|uid| existing.contains(uid));
         let deleted = self.progress.extract_if(|uid, _| !existing.contains(uid));
         self.nodes_to_notify.extend(deleted.flat_map(|(_, progress)| progress.nodes));
         self.nodes_to_notify.retain(|node| {
@@ -261,6 +269,7 @@ impl PodSnapshots {
         let reason = match status.phase.parse() {
             Ok(Phase::Failed) => "SnapshotFailed",
             Ok(Phase::Lost) => "SnapshotLost",
+            _ if status.reason.starts_with("Bucket") => "UploadFailed",
             Ok(Phase::Captured | Phase::Ready) if !status.reason.is_empty() => "TooFewCopies",
             _ => return,
         };
@@ -375,6 +384,7 @@ impl Controller for PodSnapshots {
     async fn changed(&mut self) {
         tokio::select! {
             () = self.changes.next() => {}
+            finished = self.uploads.next() => self.uploads.finish(finished, self.clock.unix_millis()),
             completed = self.calls.next() => {
                 calls::record_response(&mut self.progress, completed, self.clock.unix_millis());
             }

@@ -1,6 +1,6 @@
-//! The `boss.v1.Blobs` service, which relays snapshots and imported images between nodes. A node
-//! may fetch the snapshots assigned to it and the images that its pods name, but nothing by digest
-//! alone. Stores nothing.
+//! The `boss.v1.Blobs` service, which relays snapshots and imported images between nodes, and from
+//! the bucket. A node may fetch the snapshots assigned to it and the images that its pods name, but
+//! nothing by digest alone. Stores nothing.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 use super::{blob_chunks, ready_first, usable_snapshot};
 use crate::{
     auth::Identity,
-    builds,
+    bucket, builds,
     error::Error,
     reads::{Consistency, Reads},
     sessions::{Sessions, builds::may_run_build},
@@ -88,6 +88,10 @@ impl Blobs for BlobsService {
         if !nodes.contains(&node_name) {
             return Err(Error::NotFound(format!("the source node no longer has {image}")).into());
         }
+        if node_name == bucket::images::SOURCE {
+            let chunks = self.sessions.bucket_chunks(&view, &namespace, &snapshot_uid, &digest);
+            return Ok(Response::new(chunks.await?));
+        }
         let call = Body::Send(v1::SendBlobCall { snapshot_uid, image, digest });
         let result = self.sessions.snapshot_rpc(&identity.uid, &node_name, call).await;
         let (_, frames) = result.map_err(Error::from)?;
@@ -151,7 +155,15 @@ fn resolve_image(
     let (snapshot_uid, status) = usable_snapshot(view, &key)?;
     let others = status.nodes.iter().filter(|other| *other != node.as_str()).cloned().collect();
     let content = status.content.clone();
-    let nodes = ready_first(view, others);
+    let mut nodes = ready_first(view, others);
+    if status.in_bucket {
+        // The bucket responds sooner than a node that is down.
+        nodes.retain(|name| {
+            let node = view.get(&Key::cluster(Kind::Node, &**name));
+            node.and_then(|record| record.node()).is_some_and(super::is_ready)
+        });
+        nodes.push(bucket::images::SOURCE.to_owned());
+    }
     let spec = view
         .get(&key)
         .and_then(|record| v1::PodSnapshot::from_object(&record.object)?.spec.as_ref());

@@ -83,6 +83,7 @@ impl Cluster {
             ca_key: None,
             lifetimes: Default::default(),
             sealing_keys: None,
+            bucket: None,
             profile: ElectionProfile::Standard,
             reads: boss_raft::ReadMode::default(),
             apply_version_max: boss_raft::ApplyVersion::NEWEST,

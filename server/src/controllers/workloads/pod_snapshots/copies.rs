@@ -10,27 +10,27 @@ use boss_proto::{snapshots::Phase, v1::PodSnapshotStatus};
 
 /// A registered node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SnapshotNode {
-    pub(super) is_ready: bool,
+pub(crate) struct SnapshotNode {
+    pub(crate) is_ready: bool,
     /// Whether the node's agent can store snapshots and the node is not cordoned.
-    pub(super) accepts_copies: bool,
+    pub(crate) accepts_copies: bool,
     /// Whether the node is cordoned, in which case its copies are moved to other nodes.
-    pub(super) is_cordoned: bool,
+    pub(crate) is_cordoned: bool,
 }
 
 /// The nodes' reports about one snapshot during this leader's term.
 #[derive(Debug, Default)]
-pub(super) struct NodeReports {
+pub(crate) struct NodeReports {
     /// Nodes that have synced the snapshot to disk.
-    pub(super) stored: BTreeSet<String>,
+    pub(crate) stored: BTreeSet<String>,
     /// Nodes that should have the snapshot but do not.
-    pub(super) missing: BTreeSet<String>,
+    pub(crate) missing: BTreeSet<String>,
     /// Nodes that recently failed to store the snapshot, with the error.
-    pub(super) failing: BTreeMap<String, String>,
+    pub(crate) failing: BTreeMap<String, String>,
 }
 
 /// Updates the status and returns the nodes to send a store request to.
-pub(super) fn plan(
+pub(crate) fn plan(
     uid: &str,
     replicas: usize,
     status: &mut PodSnapshotStatus,
@@ -45,7 +45,7 @@ pub(super) fn plan(
         .partition(|name| reports.stored.contains(name));
     status.nodes.extend(stored);
     // A node whose object was deleted stays listed: it may register again with its disk.
-    if !status.nodes.iter().any(|name| nodes.contains_key(name)) {
+    if !status.in_bucket && !status.nodes.iter().any(|name| nodes.contains_key(name)) {
         let hint = "restore a node that had a copy, or delete the snapshot and take a new one";
         set_phase(status, Phase::Lost, "NoCopyLeft", format!("no node has an intact copy: {hint}"));
         return Vec::new();
@@ -67,7 +67,8 @@ pub(super) fn plan(
     pending.retain(|name| is_ready(name) && !reports.failing.contains_key(name));
     // A copy on a cordoned node counts until another node has taken it over.
     let uncordoned = live.iter().filter(|name| !is_cordoned(name)).count();
-    let shortfall = if live.is_empty() { 0 } else { desired.saturating_sub(uncordoned) };
+    let has_source = status.in_bucket || !live.is_empty();
+    let shortfall = if has_source { desired.saturating_sub(uncordoned) } else { 0 };
     if pending.len() < shortfall {
         let is_free = |name: &String| {
             !status.nodes.contains(name)
@@ -90,10 +91,11 @@ pub(super) fn plan(
         status.nodes = live.iter().filter(is_durable).take(replicas).cloned().collect();
         set_phase(status, Phase::Ready, "", String::new());
     } else {
-        let phase = if was_acknowledged { Phase::Ready } else { Phase::Captured };
+        let phase =
+            if was_acknowledged || status.in_bucket { Phase::Ready } else { Phase::Captured };
         let blocker = match reports.failing.first_key_value() {
             Some((node, error)) => format!("node {node} failed to store the snapshot: {error}"),
-            None if live.is_empty() => "no node that has a copy is Ready".to_owned(),
+            None if !has_source => "no node that has a copy is Ready".to_owned(),
             None if live.len() + pending.len() < desired => {
                 "no other node is Ready: restore a node, or lower spec.replicas".to_owned()
             }
@@ -178,6 +180,16 @@ mod tests {
             let columns = [&status.nodes, &status.pending_nodes, &targets]
                 .map(|list| if list.is_empty() { "-".to_owned() } else { list.concat() });
             assert_eq!(format!("{} {}", status.phase, columns.join(" ")), expected, "{words:?}");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_in_the_bucket_outlives_its_nodes_and_is_copied_to_new_ones() {
+        let mut status =
+            PodSnapshotStatus { nodes: node_names("a"), in_bucket: true, ..Default::default() };
+        for (registered, expected) in [("A", ""), ("b", "b"), ("", "")] {
+            let targets = plan("uid", 2, &mut status, &nodes(registered), &NodeReports::default());
+            assert_eq!((status.phase.as_str(), targets.concat().as_str()), ("Ready", expected));
         }
     }
 

@@ -1,0 +1,127 @@
+//! Writes a backup of the registry to the bucket, on the leader.
+
+use std::collections::BTreeSet;
+
+use boss_base::{clock::Clock, files::AsyncFile};
+use boss_bucket::{Error, backups::Backup, parts::PART_BYTES};
+use boss_proto::{key::Key, kind::Kind, v1::BackupResponse};
+use boss_raft::{Handle, state::View};
+use futures_util::{StreamExt, stream};
+
+use super::Storage;
+use crate::{admission::SYSTEM_NAMESPACE, metric_definitions, sealing};
+
+/// The kinds that may have data in the bucket.
+const SNAPSHOT_KINDS: [Kind; 2] = [Kind::PodSnapshot, Kind::StorageSnapshot];
+
+impl Storage {
+    /// Writes a backup, and then deletes those beyond the retention.
+    pub(crate) async fn back_up(
+        &self,
+        raft: &Handle,
+        clock: &dyn Clock,
+    ) -> Result<BackupResponse, Error> {
+        self.bucket()?;
+        let _maintenance = self.lock_maintenance().await;
+        let result = Box::pin(self.write_backup(raft, clock)).await;
+        self.state().backup_problem =
+            result.as_ref().err().map(|error| format!("the last backup failed: {error}"));
+        self.0.backup_attempted.notify_one();
+        result
+    }
+
+    async fn write_backup(
+        &self,
+        raft: &Handle,
+        clock: &dyn Clock,
+    ) -> Result<BackupResponse, Error> {
+        let bucket = self.bucket()?;
+        let before = raft.view();
+        self.adopt(&before).await?;
+        let key_id = sealing::active_key(&before).ok_or_else(|| {
+            Error::Other("no sealing key is in use: see `bossctl get sealingkeys`".to_owned())
+        })?;
+        let snapshot = raft.save_snapshot().await;
+        let snapshot = snapshot.map_err(|error| Error::Other(error.to_string()))?;
+        // The file's revision is between the two views.
+        let after = raft.view();
+        let mut snapshots = snapshot_uids(&before, None);
+        for kind in SNAPSHOT_KINDS {
+            let events = after.history().of_kind_after(kind, before.revision());
+            snapshots.extend(events.map(|event| event.record.metadata().uid.clone()));
+        }
+        snapshots.extend(snapshot_uids(&after, None));
+        drop((before, after));
+        let created_ms = clock.unix_millis();
+        let revision = snapshot.revision.0;
+        let backup = Backup { created_ms, revision, bytes: snapshot.bytes, key_id, snapshots };
+        let chunks = stream::try_unfold(snapshot.file, next_chunk).boxed();
+        let name = bucket.write_backup(backup, &self.0.sealer.keys(), chunks).await?;
+        tracing::info!(name, revision, "wrote a backup to the bucket");
+        self.set_last_backup(created_ms);
+        let keep = self.settings().map_or(usize::MAX, |settings| settings.backups_kept);
+        bucket.prune_backups(keep, &name, created_ms).await?;
+        Ok(BackupResponse { name, revision })
+    }
+
+    /// Makes sure that this registry may delete from the bucket. The first call after a restore
+    /// records the snapshots that the registry does not know, so that they are never collected.
+    pub(crate) async fn adopt(&self, view: &View) -> Result<(), Error> {
+        let bucket = self.bucket()?;
+        // Unlike the cluster id, this uid tells a restored registry from one initialized anew.
+        let system = view.get(&Key::cluster(Kind::Namespace, SYSTEM_NAMESPACE));
+        let system = system.ok_or_else(|| Error::Other("the cluster is starting".to_owned()))?;
+        let registry_id = &system.metadata().uid;
+        let incarnation = view.incarnation().0;
+        if !bucket.is_adopted(incarnation, registry_id).await? {
+            let known = snapshot_uids(view, None);
+            if let Some(list) = bucket.adopt(incarnation, registry_id, &known).await? {
+                tracing::warn!(
+                    list,
+                    "the bucket has snapshots that the registry does not know; they are kept until their list is deleted"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Excludes backups and sweeps until the guard is dropped.
+    pub(crate) async fn lock_maintenance(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.0.maintenance.lock().await
+    }
+
+    /// Resolves when a backup has been attempted since the last call.
+    pub(crate) async fn backup_attempted(&self) {
+        self.0.backup_attempted.notified().await;
+    }
+
+    pub(crate) fn last_backup_ms(&self) -> Option<u64> {
+        self.state().last_backup_ms
+    }
+
+    pub(crate) fn set_last_backup(&self, unix_ms: u64) {
+        self.state().last_backup_ms = Some(unix_ms);
+        let seconds = std::time::Duration::from_millis(unix_ms).as_secs_f64();
+        metrics::gauge!(metric_definitions::BACKUP_TIMESTAMP).set(seconds);
+    }
+
+    /// Forgets the results of backups in earlier terms.
+    pub(crate) fn forget_backups(&self) {
+        let mut state = self.state();
+        state.last_backup_ms = None;
+        state.backup_problem = None;
+    }
+}
+
+/// Returns the uids of the snapshots in a namespace, or in all.
+pub(crate) fn snapshot_uids(view: &View, namespace: Option<&str>) -> BTreeSet<String> {
+    let records = SNAPSHOT_KINDS.into_iter().flat_map(|kind| view.list(kind, namespace));
+    records.map(|record| record.metadata().uid.clone()).collect()
+}
+
+async fn next_chunk(mut file: AsyncFile) -> Result<Option<(Vec<u8>, AsyncFile)>, Error> {
+    let chunk = file.read_chunk(PART_BYTES).await;
+    let chunk =
+        chunk.map_err(|error| Error::Other(format!("cannot read the snapshot: {error}")))?;
+    Ok((!chunk.is_empty()).then_some((chunk, file)))
+}
