@@ -87,6 +87,8 @@ enum Route {
     E2b,
     /// E2B's requests into a sandbox, which carry a sandbox token.
     E2bSandbox,
+    /// E2B's file calls on a volume, which carry a sandbox token too.
+    E2bVolume,
 }
 
 impl Route {
@@ -96,7 +98,10 @@ impl Route {
             "v1" => Some(Self::BoxRun),
             fastpath::SERVICE => Some(Self::FastPath),
             fastpath::v2::SERVICE => Some(Self::FastPathV2),
-            "sandboxes" | "secrets" | "snapshots" | "templates" | "v2" | "v3" => Some(Self::E2b),
+            "sandboxes" | "secrets" | "snapshots" | "templates" | "volumes" | "v2" | "v3" => {
+                Some(Self::E2b)
+            }
+            "volumecontent" => Some(Self::E2bVolume),
             "health"
             | "files"
             | "execute"
@@ -150,6 +155,7 @@ impl Api {
             Some(Route::FastPathV2) => fastpath::v2::serve(self, request).boxed(),
             Some(Route::E2b) => e2b::serve(self, request).boxed(),
             Some(Route::E2bSandbox) => e2b::serve_sandbox(self, request).boxed(),
+            Some(Route::E2bVolume) => e2b::serve_volume(self, request).boxed(),
             None => reject(StatusCode::NOT_FOUND, "unknown API path"),
         }
     }

@@ -72,7 +72,7 @@ fn the_python_and_javascript_sdks_work_unchanged() {
     in_network_namespace(async || {
         let (cluster, serve) = Box::pin(start(1)).await;
         let python = client(&cluster, "python", serve.e2b_variables());
-        for group in ["Inside", "Lifetime", "Templates"] {
+        for group in ["Inside", "Lifetime", "Templates", "Volumes"] {
             python.succeed(&["-B", &script("sdk.py"), group]).await;
         }
         // The node creates the sandbox's default user, so no setup command is needed.

@@ -95,6 +95,7 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     terminal::note(&format!("the console is at http://{address}/ui/"));
     terminal::print(&format!(
         "export E2B_API_URL=http://{address}\nexport E2B_SANDBOX_URL=http://{traffic_address}\n\
+         export E2B_VOLUME_API_URL=http://{address}\n\
          export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n{trust}{docker}",
         address.ip(),
         address.port(),

@@ -19,6 +19,7 @@ mod secrets;
 mod templates;
 mod tokens;
 mod transfer;
+mod volumes;
 mod watchers;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -30,6 +31,7 @@ use percent_encoding::percent_decode_str;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub use self::tokens::AccessTokens;
+pub(super) use self::volumes::content::serve as serve_volume;
 use self::{envd::SandboxRequest, problem::Problem};
 use super::{Api, body, credential::Caller};
 
@@ -108,6 +110,10 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
         ("GET", ["secrets", id]) => secrets::get(call, id).boxed().await,
         ("POST", ["secrets", id]) => secrets::update(call, id, body).boxed().await,
         ("DELETE", ["secrets", id]) => secrets::delete(call, id).boxed().await,
+        ("POST", ["volumes"]) => volumes::create(call, body).boxed().await,
+        ("GET", ["volumes"]) => volumes::list(call).boxed().await,
+        ("GET", ["volumes", id]) => volumes::get(call, id).boxed().await,
+        ("DELETE", ["volumes", id]) => volumes::delete(call, id).boxed().await,
         ("GET", ["snapshots"]) => Box::pin(templates::list_snapshots(call)).await,
         ("GET", ["templates", "aliases", name]) => Box::pin(templates::alias(call, name)).await,
         ("GET", ["templates"]) => Box::pin(templates::tags::list_all(call)).await,

@@ -483,6 +483,42 @@ class Tenants(Case):
         self.assertRaisesRegex(e2b.SandboxException, "no node has", Sandbox.create, IMAGE, memory_mb=1 << 20)
 
 
+class Volumes(Case):
+    def test_a_volume_shares_its_files_with_sandboxes_and_outlives_them(self):
+        volume = e2b.Volume.create("Shared_1")
+        self.assertRaisesRegex(e2b.VolumeException, "409", e2b.Volume.create, "Shared_1")
+        self.assertEqual([(item.volume_id, item.name) for item in e2b.Volume.list()], [(volume.volume_id, "Shared_1")])
+        self.assertRaises(e2b.NotFoundException, volume.make_dir, "/a/b")
+        self.assertEqual(volume.make_dir("/a/b", force=True, mode=0o750).mode, 0o750)
+        data = os.urandom(2_000_000)
+        written = volume.write_file("/a/data", io.BytesIO(data), mode=0o640)
+        self.assertEqual((written.path, written.size, written.mode, written.uid), ("/a/data", len(data), 0o640, 1000))
+        self.assertRaisesRegex(e2b.VolumeException, "409", volume.write_file, "/a/data", "other", force=False)
+        self.assertRaisesRegex(e2b.VolumeException, "out of the volume", volume.read_file, "../etc/passwd")
+
+        self.assertRaisesRegex(e2b.SandboxException, "not found", Sandbox.create, volume_mounts={"/mnt/v": "absent"})
+        box = self.create(volume_mounts={"/mnt/v": volume})
+        box.commands.run("cd /mnt/v/a && cp data copy && ln -s data link")
+        box.kill()
+        volume = e2b.Volume.connect(volume.volume_id)
+        self.assertEqual(b"".join(volume.read_file("a/copy", format="stream")), data)
+        entries = [(entry.path, entry.type.value) for entry in volume.list("/", depth=2)]
+        kinds = {"/a": "directory", "/a/b": "directory", "/a/copy": "file", "/a/data": "file", "/a/link": "symlink"}
+        self.assertEqual(entries, list(kinds.items()))
+        changed = volume.update_metadata("/a/copy", uid=7, gid=8, mode=0o600)
+        self.assertEqual((changed.uid, changed.gid, changed.mode), (7, 8, 0o600))
+        volume.remove("/a")
+        self.assertFalse(volume.exists("/a/copy"))
+
+        url = os.environ["E2B_VOLUME_API_URL"] + "/volumecontent/{}/path?path=/"
+        bearer = {"Authorization": "Bearer " + volume.token}
+        requests = [(volume.volume_id, bearer), ("other", bearer), (volume.volume_id, {})]
+        self.assertEqual([fetch(url.format(name), headers)[0] for name, headers in requests], [200, 401, 401])
+        self.assertEqual([e2b.Volume.destroy(volume.volume_id) for _ in range(2)], [True, False])
+        self.assertRaisesRegex(e2b.VolumeException, "was deleted", volume.list, "/")
+        self.assertEqual(e2b.Volume.list(), [])
+
+
 class Faults(Case):
     def test_output_has_no_gap(self):
         box = self.create()

@@ -23,6 +23,7 @@ use super::{
     API, Problem, Reply, RestRequest, header, legacy, network,
     sandboxes::{self, RECORD_ANNOTATION, Record},
     templates::{self, Template},
+    volumes,
 };
 use crate::{
     compat::{
@@ -64,7 +65,7 @@ struct Request {
     #[serde(rename = "mcp")]
     _mcp: Value,
     iam: Value,
-    volume_mounts: Option<Vec<Value>>,
+    volume_mounts: Option<Vec<volumes::Mount>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -78,7 +79,6 @@ impl Request {
         let unsupported = [
             ("pausedRetentionSeconds", !self.paused_retention_seconds.is_null()),
             ("iam", !self.iam.is_null()),
-            ("volumeMounts", self.volume_mounts.as_ref().is_some_and(|mounts| !mounts.is_empty())),
         ];
         if let Some((field, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
             return Err(Problem::unsupported(field));
@@ -142,6 +142,8 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     };
     let mut pod = build_pod(call, &pods::derived_name("i", &unique), &image, &template, Vec::new());
     request.lifetime(pod.spec.get_or_insert_default())?;
+    let mounts = request.volume_mounts.take().unwrap_or_default();
+    volumes::mount(call, pod.spec.get_or_insert_default(), &mounts).boxed().await?;
     let mut options = request.network.take().unwrap_or_default();
     options.allow_internet_access = options.allow_internet_access.or(request.allow_internet_access);
     let (rules, network) = network::prepare(call, &options, None).boxed().await?;

@@ -143,9 +143,19 @@ pub(super) fn body_chunks(body: Body) -> Chunks<'static> {
 pub(super) async fn write(
     files: &Files,
     path: &str,
+    chunks: Chunks<'_>,
+) -> Result<v1::FileInfo, Problem> {
+    write_with_mode(files, path, None, chunks).await
+}
+
+/// Like [`write()`], with these permission bits.
+pub(super) async fn write_with_mode(
+    files: &Files,
+    path: &str,
+    mode: Option<u32>,
     mut chunks: Chunks<'_>,
 ) -> Result<v1::FileInfo, Problem> {
-    let mut writer = files.create(path, None).await.map_err(Problem::in_sandbox)?;
+    let mut writer = files.create(path, mode).await.map_err(Problem::in_sandbox)?;
     let mut total = 0;
     while let Some(bytes) = chunks.try_next().await? {
         total += bytes.len() as u64;
