@@ -40,6 +40,7 @@ mod selected;
 mod servers;
 mod session;
 mod snapshots;
+mod storage_snapshots;
 mod tokens;
 #[doc(hidden)]
 pub mod tunnel;

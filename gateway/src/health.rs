@@ -65,6 +65,10 @@ impl Health {
                 Some(status) => Self::from_phase(&status.phase).because(&status.message),
                 None => Self::from_phase(""),
             },
+            Body::StorageSnapshot(snapshot) => match &snapshot.status {
+                Some(status) => Self::from_phase(&status.phase).because(&status.message),
+                None => Self::from_phase(""),
+            },
             Body::Build(build) => {
                 let cause = build.status.as_ref().map_or("", |status| status.message.as_str());
                 Self::from_phase(builds::Phase::of(build).as_str()).because(cause)

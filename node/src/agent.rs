@@ -12,6 +12,7 @@ pub mod intent;
 mod metrics;
 pub(crate) mod network;
 mod objects;
+mod pod_state;
 mod probes;
 pub mod providers;
 pub mod registration;
@@ -21,6 +22,7 @@ pub mod session;
 mod shutdown;
 pub mod snapshots;
 pub mod status;
+pub mod storage_snapshots;
 pub mod streams;
 pub mod volumes;
 

@@ -8,6 +8,7 @@ mod host_path;
 mod image;
 mod memory;
 mod removal;
+pub(crate) mod snapshots;
 mod store;
 mod usage;
 
@@ -33,9 +34,15 @@ pub(crate) use image::ImageVolume;
 pub(crate) use removal::{make_accessible, remove_contents};
 
 use memory::Memory;
+use snapshots::SnapshotStore;
 
 /// The directory of claims, next to the directory of volumes.
 const CLAIMS: &str = "claims";
+/// The directory of StorageSnapshots, next to the directory of volumes.
+const SNAPSHOTS: &str = "storage-snapshots";
+/// The directory of the claims that are moving here. It is among the claims, which may have a file
+/// system of their own.
+const CLAIM_STAGING: &str = "staging.d";
 
 /// The content of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,6 +125,7 @@ pub struct Volumes(Arc<VolumeRoots>);
 struct VolumeRoots {
     disk: PathBuf,
     claims: ClaimStore,
+    snapshots: SnapshotStore,
     memory: Memory,
     id: String,
 }
@@ -128,7 +136,15 @@ impl Volumes {
     #[must_use]
     pub fn new(disk: PathBuf, id: &str) -> Self {
         let claims = ClaimStore::new(disk.with_file_name(CLAIMS));
-        Self(Arc::new(VolumeRoots { disk, claims, memory: Memory::new(id), id: id.to_owned() }))
+        let snapshots =
+            SnapshotStore::new(disk.with_file_name(SNAPSHOTS), claims.root().join(CLAIM_STAGING));
+        Self(Arc::new(VolumeRoots {
+            disk,
+            claims,
+            snapshots,
+            memory: Memory::new(id),
+            id: id.to_owned(),
+        }))
     }
 
     /// Returns the unique ID of this agent's volume storage.
@@ -222,6 +238,11 @@ impl Volumes {
     #[must_use]
     pub fn claims(&self) -> &ClaimStore {
         &self.0.claims
+    }
+
+    /// The StorageSnapshots on this node.
+    pub(crate) fn snapshots(&self) -> &SnapshotStore {
+        &self.0.snapshots
     }
 
     /// Returns the disk usage of a claim's files. Blocks.

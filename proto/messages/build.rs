@@ -24,6 +24,7 @@ const FILES: &[&str] = &[
     "boss/v1/files.proto",
     "boss/v1/images.proto",
     "boss/v1/snapshot.proto",
+    "boss/v1/storage_snapshot.proto",
     "boss/v1/builds.proto",
     "boss/v1/volumes.proto",
     "boss/v1/placement.proto",
@@ -55,6 +56,7 @@ const SECRET_MESSAGES: &[&str] = &[
     "boss.v1.PushSnapshotRequest",
     "boss.v1.StartBuildRequest",
     "boss.v1.BaseImageCall",
+    "boss.v1.StorageKey",
     "boss.peer.v1.Credential",
     "boss.peer.v1.ForwardedOutcome",
     "boss.peer.v1.ForwardedWrite",
@@ -68,7 +70,7 @@ const SECRET_FIELDS: &[&str] = &["docker_config", "id_token", "secret", "token"]
 const JSON_ROOTS: &[&str] = &["CanIRequest", "ErrorInfo", "Object", "TxnRequest"];
 
 /// Services that only agents call, and whose messages they do not store as JSON.
-const NODE_SERVICES: &[&str] = &["Blobs", "NodeSessions"];
+const NODE_SERVICES: &[&str] = &["Blobs", "NodeSessions", "StorageBlobs"];
 
 /// The registry methods whose responses are built from stored bytes, and their response types.
 const ENCODED_RESPONSES: &[(&str, &str)] = &[

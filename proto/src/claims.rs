@@ -1,7 +1,10 @@
-//! Decides when the files of a PersistentVolumeClaim may be removed, and defines the annotations of
-//! claims. Pure: no I/O.
+//! Decides when the files of a PersistentVolumeClaim may be removed or restored, and defines the
+//! annotations of claims. Pure: no I/O.
 
-use crate::v1::PersistentVolumeClaim;
+use crate::{
+    intent::words,
+    v1::{ClaimOrigin, Node, PersistentVolumeClaim, StorageSnapshot},
+};
 
 /// With `true`, the files are removed with the claim instead of going to the trash.
 pub const ERASE_ON_DELETE: &str = "boss.dev/erase-on-delete";
@@ -14,6 +17,73 @@ pub const RESTORE_RETAINED: &str = "boss.dev/restore-retained";
 pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// The reclaim policy under which files outlive their claim.
 pub const RETAIN: &str = "Retain";
+
+/// Requests a move to the named node, or to any other if it is empty. No new pod gets the claim
+/// meanwhile. The servers remove it when the move has ended.
+pub const MOVE_TO: &str = "boss.dev/move-to";
+/// Why the last move that [`MOVE_TO`] requested has failed.
+pub const MOVE_ERROR: &str = "boss.dev/move-error";
+
+words! {
+    /// Why a claim gets its files from a snapshot.
+    RestoreReason, "restore reason" {
+        /// The claim was created with a `dataSource`.
+        DataSource = "DataSource",
+        /// The claim has moved. The snapshot has all that the previous node had.
+        Moved = "Moved",
+        /// The claim's node was deleted, and may have had newer files.
+        NodeLost = "NodeLost",
+    }
+}
+
+/// Makes `snapshot` the content of the claim, and binds the claim to `node`. Without a node, the
+/// next pod that uses the claim determines it.
+pub fn rebind(
+    claim: &mut PersistentVolumeClaim,
+    node: Option<&Node>,
+    snapshot: &StorageSnapshot,
+    reason: RestoreReason,
+) {
+    let metadata = snapshot.metadata.clone().unwrap_or_default();
+    let status = claim.status.get_or_insert_default();
+    status.restored_from = Some(ClaimOrigin {
+        snapshot_name: metadata.name,
+        snapshot_uid: metadata.uid,
+        captured_at: snapshot.status.as_ref().and_then(|status| status.captured_at),
+        reason: reason.to_string(),
+        previous_node: std::mem::take(&mut status.node_name),
+        pending: true,
+    });
+    // An agent of an earlier release would create an empty directory for a provisioning claim.
+    status.provisioning = false;
+    status.phase = if node.is_some() { "Bound" } else { "Pending" }.to_owned();
+    let info = node.and_then(|node| node.status.as_ref()?.node_info.as_ref());
+    status.state_id = info.map(|info| info.state_id.clone()).unwrap_or_default();
+    if let Some(metadata) = node.and_then(|node| node.metadata.as_ref()) {
+        status.node_name.clone_from(&metadata.name);
+    }
+}
+
+/// The snapshot that the claim still needs, because no node has restored it yet.
+#[must_use]
+pub fn pending_restore(claim: &PersistentVolumeClaim) -> Option<&ClaimOrigin> {
+    claim.status.as_ref()?.restored_from.as_ref().filter(|origin| origin.pending)
+}
+
+/// Whether the claim has a `dataSource` whose snapshot is not Ready yet.
+#[must_use]
+pub fn awaits_data_source(claim: &PersistentVolumeClaim) -> bool {
+    claim.spec.as_ref().is_some_and(|spec| spec.data_source.is_some())
+        && claim.status.as_ref().is_none_or(|status| status.restored_from.is_none())
+}
+
+/// The target of a requested move that has not happened yet; empty if it is still to be chosen.
+#[must_use]
+pub fn requested_move(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let target = claim.metadata.as_ref()?.annotations.get(MOVE_TO)?;
+    let node = &claim.status.as_ref()?.node_name;
+    (!node.is_empty() && node != target).then_some(target)
+}
 
 /// The action to take on the files of a deleted claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

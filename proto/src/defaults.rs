@@ -84,7 +84,10 @@ pub fn fill(object: &mut Object) {
             spec.replicas.get_or_insert(crate::snapshots::REPLICAS_DEFAULT);
         }
         Some(Body::PersistentVolumeClaim(claim)) => fill_claim(claim),
-        Some(Body::StorageClass(class)) => set_if_empty(&mut class.reclaim_policy, "Delete"),
+        Some(Body::StorageClass(class)) => fill_storage_class(class),
+        Some(Body::StorageSnapshot(snapshot)) => {
+            set_if_empty(&mut snapshot.spec.get_or_insert_default().location, "Peers");
+        }
 Some(Body::Endpoints(object)) => endpoints::fill(object),
 Some(Body::EndpointSlice(slice)) => endpoints::fill_slice(slice),
 Some(Body::IngressClass(class)) => {
@@ -162,6 +165,14 @@ pub fn normalize(object: &mut Object) {
 }
 
 /// Merges `stringData` into `data`. Keys that are in both are left for validation to report.
+fn fill_storage_class(class: &mut v1::StorageClass) {
+    set_if_empty(&mut class.reclaim_policy, "Delete");
+    if let Some(policy) = &mut class.snapshots {
+        policy.retain.get_or_insert(crate::storage_snapshots::RETAIN_DEFAULT);
+        set_if_empty(&mut policy.location, "Peers");
+    }
+}
+
 fn fill_secret(secret: &mut v1::Secret) {
     let texts = std::mem::take(&mut secret.string_data);
     for (key, text) in texts {

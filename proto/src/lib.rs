@@ -15,6 +15,7 @@ pub mod defaults;
 pub mod disk_speed;
 pub mod egress;
 pub mod features;
+pub mod hibernation;
 pub mod image;
 pub mod intent;
 pub mod join_token;
@@ -38,6 +39,7 @@ pub mod selector;
 pub mod size;
 pub mod snapshots;
 pub mod start_failure;
+pub mod storage_snapshots;
 pub mod streams;
 pub mod sysctls;
 

@@ -156,5 +156,6 @@ pages! {
     secrets_are_stored_and_resealed: "operate/secrets",
     pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",
     files_are_stored_copied_and_moved: "workloads/storage",
+    claims_are_saved_restored_and_cloned: "workloads/volume-snapshots",
     problems_are_diagnosed: "operate/troubleshooting" & "operate/profiling",
 }

@@ -1,4 +1,7 @@
-//! `bossctl volume`: lists, restores and purges the volumes that no claim uses.
+//! `bossctl volume`: lists, restores and purges the volumes that no claim uses, and takes
+//! snapshots of claims, clones and moves them.
+
+mod snapshots;
 
 use boss_client::{DeleteOptions, Error};
 use boss_proto::{
@@ -6,7 +9,6 @@ use boss_proto::{
     ids::Uid,
     key::Key,
     kind::Kind,
-    quantity::Bytes,
     v1::{self, PersistentVolumeClaim, ReleasedVolume},
 };
 
@@ -26,7 +28,13 @@ const LIST_FAILED: &str = "cannot list the volumes";
 pub(super) async fn run(args: args::Volume, session: &Session) -> Result<Exit, Failure> {
     match args {
         args::Volume::Ls(args) => list(&args, session).await,
-        args::Volume::Restore(args) => restore(&args, session).await,
+        args::Volume::Snapshot(args) => Box::pin(snapshots::snapshot(&args, session)).await,
+        args::Volume::Clone(args) => Box::pin(snapshots::clone(&args, session)).await,
+        args::Volume::Move(args) => Box::pin(snapshots::move_claim(&args, session)).await,
+        args::Volume::Restore(args) => match &args.snapshot {
+            Some(name) => Box::pin(snapshots::restore(name, args.claim.as_deref(), session)).await,
+            None => restore(&args, session).await,
+        },
         args::Volume::Purge(args) => purge(&args, session).await,
     }
 }
@@ -48,7 +56,8 @@ async fn list(args: &args::ListVolumes, session: &Session) -> Result<Exit, Failu
 
 async fn restore(args: &args::RestoreVolume, session: &Session) -> Result<Exit, Failure> {
     const ACTION: &str = "cannot restore the volume";
-    let volume = find(ACTION, &args.volume, args.node.as_deref(), session).await?;
+    let id_or_name = args.volume.as_deref().unwrap_or_default();
+    let volume = find(ACTION, id_or_name, args.node.as_deref(), session).await?;
     if volume.namespace != session.namespace && !session.namespace_given {
         let reason = format!("it is not from namespace {}", session.namespace);
         return Err(
@@ -170,13 +179,9 @@ fn claim_for(volume: &ReleasedVolume, namespace: &str, name: &str) -> Persistent
     if volume.state == "Retained" {
         metadata.annotations.insert(RESTORE_RETAINED.to_owned(), "true".to_owned());
     }
-    let spec = volume.claim_spec.clone().unwrap_or_else(|| {
-        let Bytes(bytes) = volume.size.parse().unwrap_or_default();
-        let storage = Bytes(bytes.max(1).next_multiple_of(1 << 20)).to_string();
-        let requests = Some(v1::StorageAmount { storage });
-        let resources = Some(v1::VolumeResources { requests, limits: None });
-        v1::PersistentVolumeClaimSpec { resources, ..Default::default() }
-    });
+    let mut spec =
+        volume.claim_spec.clone().unwrap_or_else(|| snapshots::spec_for_size(&volume.size));
+    spec.data_source = None;
     PersistentVolumeClaim { metadata: Some(metadata), spec: Some(spec), ..Default::default() }
 }
 

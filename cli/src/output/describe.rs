@@ -36,6 +36,20 @@ pub fn describe(object: &v1::Object, events: &[v1::Event], now: u64) -> String {
             page.line("Reclaim", service::claim_reclaim(claim));
             page.line("Files on node", &status.node_name);
             page.line("Capacity", &status.capacity.unwrap_or_default().storage);
+            if let Some(origin) = status.restored_from {
+                let time =
+                    origin.captured_at.map(|at| super::rfc3339(at.seconds)).unwrap_or_default();
+                let label = if origin.pending { "To restore from" } else { "Restored from" };
+                page.line(
+                    label,
+                    &format!("{} of {time} ({})", origin.snapshot_name, origin.reason),
+                );
+            }
+            page.block("Conditions", &conditions(&status.conditions));
+        }
+        Some(Body::StorageSnapshot(snapshot)) => {
+            let status = serde_json::to_value(snapshot.status.clone().unwrap_or_default());
+            page.block("Status", &manifest::value_to_yaml(&status.unwrap_or_default()));
         }
         Some(Body::Service(service)) => service_lines(&mut page, service),
         Some(Body::Custom(custom)) => {
@@ -128,6 +142,17 @@ fn pod_lines(page: &mut Page, pod: &v1::Pod, now: u64) {
     page.line("Provider", &status.provider);
     page.line("Node", &spec.node_name);
     page.line("Sandbox ID", lifetime::sandbox_uid(pod));
+    if let Some(last) = &status.last_move {
+        let target = if last.target_node.is_empty() {
+            String::new()
+        } else {
+            format!(" to {}", last.target_node)
+        };
+        page.line(
+            "Last move",
+            format!("{} from {}{target} {}", last.phase, last.source_node, last.message).trim(),
+        );
+    }
     page.line("Sandbox", format!("{} {}", status.sandbox_id, status.sandbox_state).trim());
     page.line(
         "Started",

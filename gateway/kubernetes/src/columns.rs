@@ -18,6 +18,7 @@ mod quota;
 mod rbac;
 pub mod service;
 mod snapshot;
+mod storage_snapshot;
 mod text;
 mod webhook;
 pub mod workload;
@@ -67,6 +68,7 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::PersistentVolumeClaim => service::CLAIM,
         Kind::Service => service::SERVICE,
         Kind::RuntimeClass => pool::RUNTIME_CLASS,
+        Kind::StorageSnapshot => storage_snapshot::HEADERS,
         Kind::PodSnapshot => snapshot::HEADERS,
         Kind::Build => build::BUILD,
         Kind::BuildCacheEntry => build::CACHE_ENTRY,
@@ -140,6 +142,7 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, wide, now),
         Some(Body::Service(svc)) => service::service(svc, wide, now),
         Some(Body::RuntimeClass(class)) => pool::runtime_class(class, wide, now),
+        Some(Body::StorageSnapshot(snapshot)) => storage_snapshot::cells(snapshot, wide, now),
         Some(Body::PodSnapshot(pod_snapshot)) => snapshot::cells(pod_snapshot, wide, now),
         Some(Body::Build(object)) => build::cells(object, now),
         Some(Body::BuildCacheEntry(entry)) => build::cache_entry(entry, now),

@@ -37,6 +37,7 @@ use crate::{
         identity::service_accounts::Accounts,
         intent::{Node, containers, find_container},
         objects::{self, FetchedObjects},
+        storage_snapshots::StorageSnapshots,
         volumes::claims::NodeClaims,
     },
     volumes::{self, Content, File, Files, Medium, SizeLimitExceeded, Volumes},
@@ -118,6 +119,13 @@ impl PodVolumes {
             trash_retention: settings.trash_retention,
             clock: Arc::clone(&settings.clock),
             tasks: tasks.clone(),
+            snapshots: StorageSnapshots::new(
+                settings.client.clone(),
+                settings.volumes.clone(),
+                Arc::clone(&settings.clock),
+                tasks.clone(),
+            ),
+            restoring: Arc::default(),
         };
         let volumes =
             Self(Arc::new(PodVolumesState { settings, tokens, claims, pods: Mutex::default() }));
@@ -136,6 +144,12 @@ impl PodVolumes {
     /// The claims of this node.
     pub(crate) fn claims(&self) -> &NodeClaims {
         &self.0.claims
+    }
+
+    /// The StorageSnapshots of this node.
+    #[must_use]
+    pub fn storage_snapshots(&self) -> &StorageSnapshots {
+        &self.0.claims.snapshots
     }
 
     /// Computes the desired contents of the pod's volumes. The error names what is missing.

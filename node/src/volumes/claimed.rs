@@ -66,9 +66,11 @@ pub(super) fn try_acquire(dir: &Path, pod: &Uid, name: &str) -> io::Result<bool>
     Ok(true)
 }
 
-/// Whether any pod holds the directory.
-pub(super) fn is_held(dir: &Path) -> io::Result<bool> {
-    Ok(!removal::entries(&dir.with_extension(PODS_EXTENSION))?.is_empty())
+/// The pods that hold the directory, sorted.
+pub(super) fn holders(dir: &Path) -> io::Result<Vec<Uid>> {
+    let mut pods = removal::entries(&dir.with_extension(PODS_EXTENSION))?;
+    pods.sort_unstable();
+    Ok(pods.into_iter().map(Uid::from).collect())
 }
 
 /// Releases the directories below `claims` for all pods for which `should_keep` is false.

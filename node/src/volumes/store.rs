@@ -29,6 +29,8 @@ const TRASH: &str = "trash.d";
 const RECORD_EXTENSION: &str = "json";
 /// The extension of a directory that is being removed.
 const ERASED_EXTENSION: &str = "erased";
+/// The extension of the directory into which a snapshot is restored.
+const RESTORING_EXTENSION: &str = "restoring";
 
 /// The node's record of a claim, for use after the claim is deleted from the registry.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -46,13 +48,16 @@ pub struct Record {
     pub spec: Option<PersistentVolumeClaimSpec>,
     /// When its files were released, in seconds since the Unix epoch.
     pub released_at: Option<i64>,
+    /// The uid of the snapshot from which the directory was restored, if any.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub restored_from: String,
 }
 
 impl Record {
     fn from_claim(claim: &PersistentVolumeClaim) -> Self {
         let ObjectMeta { namespace, name, labels, .. } = claim.metadata.clone().unwrap_or_default();
         let namespace_uid = claim.status.clone().unwrap_or_default().namespace_uid;
-        Self { namespace, namespace_uid, name, labels, spec: claim.spec.clone(), released_at: None }
+        Self { namespace, namespace_uid, name, labels, spec: claim.spec.clone(), ..Self::default() }
     }
 }
 
@@ -89,7 +94,7 @@ impl ClaimStore {
         &self.root
     }
 
-    pub(super) fn directory(&self, id: &Uid) -> PathBuf {
+    pub(crate) fn directory(&self, id: &Uid) -> PathBuf {
         self.root.join(id.as_str())
     }
 
@@ -101,7 +106,57 @@ impl ClaimStore {
 
     /// Whether any pod uses the directory, including pods that are no longer in the registry.
     pub fn is_held(&self, id: &Uid) -> io::Result<bool> {
-        claimed::is_held(&self.directory(id))
+        Ok(!self.holders(id)?.is_empty())
+    }
+
+    /// The pods that use the directory, sorted.
+    pub fn holders(&self, id: &Uid) -> io::Result<Vec<Uid>> {
+        claimed::holders(&self.directory(id))
+    }
+
+    /// The uid of the snapshot from which the claim's directory was restored; empty if none.
+    #[must_use]
+    pub fn restored_from(&self, id: &Uid) -> String {
+        self.read_record(id).unwrap_or_default().restored_from
+    }
+
+    /// The directory that holds a claim's files while they are being restored.
+    #[must_use]
+    pub fn restore_directory(&self, id: &Uid) -> PathBuf {
+        self.directory(id).with_extension(RESTORING_EXTENSION)
+    }
+
+    /// Prepares the restore that the claim's status requests, and returns `false` if it is already
+    /// done. Files from the claim's earlier time on this node are kept, under another id.
+    pub fn begin_restore(&self, claim: &PersistentVolumeClaim) -> io::Result<bool> {
+        let _guard = self.lock();
+        let id = uid_of(claim);
+        let origin = boss_proto::claims::pending_restore(claim);
+        let restored_from = origin.map(|origin| origin.snapshot_uid.clone()).unwrap_or_default();
+        let record = self.read_record(&id).unwrap_or_default();
+        if record.restored_from == restored_from && self.directory(&id).is_dir() {
+            return Ok(false);
+        }
+        for former in [self.directory(&id), self.trash_path(&id)] {
+            if former.is_dir() {
+                let other = Uid::random();
+                self.write_record(&other, &record)?;
+                fs::rename(&former, former.with_file_name(other.as_str()))?;
+            }
+        }
+        create_private_directory(&self.restore_directory(&id))?;
+        // The record must not describe the former directory after a power cut.
+        sync_directory(&self.root)?;
+        self.write_record(&id, &Record { restored_from, ..Record::from_claim(claim) })?;
+        Ok(true)
+    }
+
+    /// Makes the restored `files` the claim's directory.
+    pub fn finish_restore(&self, id: &Uid, files: &Path) -> io::Result<()> {
+        let _guard = self.lock();
+        fs::rename(files, self.directory(id))?;
+        sync_directory(&self.root)?;
+        removal::remove(&self.restore_directory(id))
     }
 
     /// Updates the claim's record, and returns whether the claim has a directory. Creates the
@@ -118,7 +173,8 @@ impl ClaimStore {
             claimed::create(&directory)?;
         }
         // A full disk must not keep a pod from accessing the files that it could clean up.
-        ignore_disk_full(self.write_record(&id, &Record::from_claim(claim)))?;
+        let record = Record { restored_from: self.restored_from(&id), ..Record::from_claim(claim) };
+        ignore_disk_full(self.write_record(&id, &record))?;
         Ok(true)
     }
 
@@ -130,6 +186,7 @@ impl ClaimStore {
         now: i64,
     ) -> io::Result<()> {
         let id = uid_of(claim);
+        removal::remove(&self.restore_directory(&id))?;
         if reclaim == Reclaim::Erase {
             return self.purge(&id);
         }

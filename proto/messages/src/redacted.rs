@@ -50,6 +50,12 @@ impl fmt::Debug for crate::v1::ReviewTokenRequest {
     }
 }
 
+impl fmt::Debug for crate::v1::StorageKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StorageKey").field("secret", &Redacted(self.secret.len())).finish()
+    }
+}
+
 // A stream's secret lets its holder impersonate the node on that stream. The `start` message may
 // contain a command line.
 

@@ -18,7 +18,7 @@ use super::{
     feasible::claims::{Claim, ClaimAvailability},
     record::Record,
     registry::Registry,
-    version::RECLAIM_POLICIES,
+    version::{ApplyVersion, RECLAIM_POLICIES},
 };
 
 /// The annotations that mark the default StorageClass. Either one is enough.
@@ -44,7 +44,10 @@ impl Registry {
             let node_exists =
                 |node: &NodeName| self.get(&Key::cluster(Kind::Node, node.as_str())).is_some();
             let holder = holder.map(|other| other.key.name.clone());
+            // Before this version, the annotation of a move had no effect.
+            let has_moves = self.apply_version() >= ApplyVersion::WITH_HIBERNATION;
             ClaimAvailability::compute(record.claim(), record.assigned_node(), node_exists, holder)
+                .unless_moving(record.claim().filter(|_| has_moves))
         };
         let claim = |name: &str| Claim { name: name.to_owned(), availability: availability(name) };
         names.into_iter().map(claim).collect()
@@ -98,7 +101,9 @@ impl Registry {
         }
     }
 
-    fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<&StorageClass> {
+    /// The StorageClass of a claim, if it exists.
+    #[must_use]
+    pub fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<&StorageClass> {
         let from_annotation =
             claim.metadata.as_ref().and_then(|metadata| metadata.annotations.get(CLASS_ANNOTATION));
         let class_name =

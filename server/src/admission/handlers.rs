@@ -129,6 +129,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::SigningKey(object) => &mut **object,
         Body::StatefulSet(object) => &mut **object,
         Body::StorageClass(object) => &mut **object,
+        Body::StorageSnapshot(object) => &mut **object,
         Body::UsageRecord(object) => &mut **object,
         Body::ValidatingWebhookConfiguration(object) => &mut **object,
     };

@@ -2,7 +2,7 @@
 //! directory on one node differs from what a manifest expects.
 
 use boss_proto::{
-    claims::RESTORE_ON_NODE,
+    claims::{MOVE_TO, RESTORE_ON_NODE},
     key::Key,
     kind::Kind,
     v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
@@ -32,6 +32,14 @@ impl AdmissionContext<'_> {
             let field = format!("metadata.annotations[{RESTORE_ON_NODE:?}]");
             report.add(field, "is not supported by all servers", "upgrade all servers first");
         }
+        let is_moved = claim
+            .metadata
+            .as_ref()
+            .is_some_and(|metadata| metadata.annotations.contains_key(MOVE_TO));
+        if is_moved && self.view.apply_version() < ApplyVersion::WITH_HIBERNATION {
+            let field = format!("metadata.annotations[{MOVE_TO:?}]");
+            report.add(field, "is not supported by all servers", "upgrade all servers first");
+        }
         let Some(spec) = claim.spec.as_mut().filter(|spec| spec.storage_class_name.is_empty())
         else {
             return;
@@ -43,16 +51,27 @@ impl AdmissionContext<'_> {
         spec.storage_class_name = name.cloned().unwrap_or_default();
     }
 
-    /// Lets an agent report only that it has created a claim's directory. The rest of the status is
-    /// kept as stored.
+    /// Lets an agent report only that it has created or restored a claim's directory. The rest of
+    /// the status is kept as stored. No user sets the origin, which gives access to a snapshot.
     pub(super) fn keep_claim_status(
         &self,
         stored: &PersistentVolumeClaim,
         claim: &mut PersistentVolumeClaim,
     ) {
+        if self.is_server() {
+            return;
+        }
+        let reported = claim.status.as_mut().and_then(|status| status.restored_from.take());
+        let mut origin = stored.status.as_ref().and_then(|status| status.restored_from.clone());
         if self.identity.node().is_some() {
             claim.status.clone_from(&stored.status);
             claim.status.get_or_insert_default().provisioning = false;
+            if let (Some(origin), Some(reported)) = (&mut origin, reported) {
+                origin.pending &= reported.pending || reported.snapshot_uid != origin.snapshot_uid;
+            }
+        }
+        if origin.is_some() {
+            claim.status.get_or_insert_default().restored_from = origin;
         }
     }
 

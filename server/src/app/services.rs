@@ -14,6 +14,7 @@ use boss_proto::{
     raft::v1::peer_server::PeerServer,
     v1::{
         accounting_server::AccountingServer, audit_server::AuditServer, auth_server::AuthServer,
+        storage_blobs_server::StorageBlobsServer,
         blobs_server::BlobsServer, build_contexts_server::BuildContextsServer,
         builds_server::BuildsServer, certificates_server::CertificatesServer,
         cluster_server::ClusterServer, commands_server::CommandsServer,
@@ -59,6 +60,7 @@ use crate::{
         builds::BuildContextsService,
         profiles::ProfilesService,
         snapshots::{BlobsService, PodSnapshotsService},
+        storage_snapshots::StorageBlobsService,
     },
     webhooks::Webhooks,
     writes::{Peers, Writes},
@@ -260,6 +262,10 @@ impl Services {
             )
             .add_service(
                 BlobsServer::new(BlobsService::new(self.sessions.clone(), self.reads.clone()))
+                    .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
+                StorageBlobsServer::new(StorageBlobsService::new(self.sessions.clone(), self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(HealthServer::new(HealthService::new(

@@ -20,8 +20,8 @@ use super::Identity;
 
 /// The services that apply the node restrictions themselves, or return only the caller's own
 /// information.
-const SERVICES: [&str; 4] =
-    ["/boss.v1.Registry/", "/boss.v1.Auth/", "/boss.v1.Tokens/", "/boss.v1.Blobs/"];
+const SERVICES: [&str; 5] =
+    ["/boss.v1.Registry/", "/boss.v1.Auth/", "/boss.v1.Tokens/", "/boss.v1.Blobs/", "/boss.v1.StorageBlobs/"];
 /// The methods of other services that agents may call.
 const METHODS: [&str; 6] = [
     "/boss.v1.NetworkRules/Watch",
@@ -74,7 +74,9 @@ pub fn check_get(identity: &Identity, access: ObjectAccess<'_>) -> Result<(), St
         // An agent may learn that a pod or claim does not exist, because the object could have been
         // bound to its node.
         Kind::Pod | Kind::PersistentVolumeClaim => {
-            record.is_none_or(|record| record.assigned_node().as_ref() == Some(node))
+            record.is_none_or(|record| {
+                record.assigned_node().as_ref() == Some(node) || is_claim_from(record, node)
+            })
         }
         // An earlier object with the same name may have nothing to do with this node's pods.
         Kind::Secret | Kind::ConfigMap => {
@@ -84,6 +86,12 @@ pub fn check_get(identity: &Identity, access: ObjectAccess<'_>) -> Result<(), St
         _ => false,
     };
     if allowed { Ok(()) } else { Err(refusal(node, &format!("read {key}"))) }
+}
+
+/// Returns whether the object is a claim that has left the node, which may still have its files.
+fn is_claim_from(record: &Record, node: &NodeName) -> bool {
+    let origin = record.claim().and_then(|claim| claim.status.as_ref()?.restored_from.as_ref());
+    origin.is_some_and(|origin| origin.previous_node == node.as_str())
 }
 
 /// Returns whether a pod bound to the node references the object.

@@ -29,6 +29,16 @@ impl Claims {
         }
     }
 
+    /// Returns the pod's claims as if they had no volume yet, as the target of a move sees them.
+    pub(super) fn as_unbound(&self, pod: &Record) -> Vec<Claim> {
+        let claim = |key: Key| {
+            let stored = self.stored.get(&key).and_then(|record| record.claim());
+            let availability = ClaimAvailability::compute(stored, None, |_| true, None);
+            Claim { name: key.name, availability }
+        };
+        claim_keys(pod).map(claim).collect()
+    }
+
     /// Records that the pod is bound or assumed on the node.
     pub(super) fn assign(&mut self, pod: &Record, node: &NodeName) {
         for claim in claim_keys(pod) {
@@ -62,7 +72,7 @@ impl Claims {
             let volume_node = volume_node.or_else(|| other.map(|(_, node)| node.clone()));
             let holder = other.map(|(other, _)| other.name.clone());
             let claim = stored.and_then(|record| record.claim());
-            let availability = ClaimAvailability::compute(claim, volume_node, &node_exists, holder);
+            let availability = ClaimAvailability::compute(claim, volume_node, &node_exists, holder).unless_moving(claim);
             Claim { name: key.name, availability }
         };
         claim_keys(pod).map(claim).collect()

@@ -299,7 +299,7 @@ async fn every_method_enforces_its_entry_in_the_access_table() {
             let decision = probe(channel, &method, token).await;
             matrix.entry(method.clone()).or_default().push(decision.label());
             // No image is assigned to this node.
-            let needs_image = ["/boss.v1.Blobs/Resolve", "/boss.v1.Blobs/Read"].contains(&&*method);
+            let needs_image = method.ends_with("Blobs/Resolve") || method.ends_with("Blobs/Read");
             let expected = match caller {
                 "node" if needs_image => &[Decision::Denied][..],
                 _ => expected_decisions(access, caller),

@@ -31,6 +31,10 @@ use super::{
 };
 use crate::agent::{builds::Builds, sandbox::Sandbox, snapshots};
 
+/// The routes of the calls that need the pod's processes or files.
+const ROUTES_INTO_SANDBOX: [&str; 7] =
+    [Archive::NAME, Attach::NAME, Exec::NAME, ExecWithOptions::NAME, "commands", "files", "pods"];
+
 /// The arguments of a stream's handler.
 pub(super) struct StreamCall<'a> {
     pub(super) context: &'a StreamContext,
@@ -79,12 +83,27 @@ pub(super) fn route(name: &str) -> Option<Route> {
         "snapshots" => Connection(|call, StreamContext { fetcher, index, tasks, .. }| {
             snapshots::calls::serve(call, fetcher, index, tasks).boxed()
         }),
+        "storage" => Connection(|call, context| {
+            Box::pin(async move {
+                match &context.claims {
+                    Some(claims) => claims.snapshots.serve(call, &context.index).await,
+                    None => call.refuse(&unknown_path()),
+                }
+            })
+        }),
         _ => return None,
     })
 }
 
 /// Admits and serves one call. The future is dropped when the tunnel ends.
 pub(super) async fn serve(call: Incoming, context: &StreamContext) {
+    let mut segments = call.path().split('/').skip(1);
+    let enters_sandbox = segments.next().is_some_and(|name| ROUTES_INTO_SANDBOX.contains(&name));
+    let pod = Uid::from(segments.next().filter(|_| enters_sandbox).unwrap_or_default());
+    super::hibernation::while_awake(&context.index, &pod, dispatch(call, context)).await;
+}
+
+async fn dispatch(call: Incoming, context: &StreamContext) {
     let Some(route) = call.path().split('/').nth(1).and_then(route) else {
         return call.refuse(&unknown_path());
     };

@@ -2,8 +2,14 @@
 //! missing, and releases the files of a deleted one when [`boss_proto::claims::reclaim`] allows it.
 
 mod released;
+mod restore;
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use boss_base::{
     clock::Clock,
@@ -14,7 +20,7 @@ use boss_client::{
     watch::{EventKind, Item},
 };
 use boss_proto::{
-    claims::reclaim,
+    claims::{pending_restore, reclaim},
     ids::{NodeName, Uid},
     intent::PodPhase,
     key::Key,
@@ -24,7 +30,10 @@ use boss_proto::{
     v1::{self, PersistentVolumeClaim},
 };
 
-use crate::volumes::{ClaimStore, Volumes, claim_uid};
+use crate::{
+    agent::storage_snapshots::{self, StorageSnapshots},
+    volumes::{ClaimStore, Volumes, claim_uid},
+};
 
 /// The initial delay before a deleted claim is checked again. It doubles up to the maximum, since
 /// its pods may run for a long time.
@@ -46,6 +55,10 @@ pub struct NodeClaims {
     pub clock: Arc<dyn Clock>,
     /// Owns the background tasks.
     pub tasks: Tasks,
+    /// Restores the files of claims.
+    pub snapshots: StorageSnapshots,
+    /// The claims for which a task is restoring the files.
+    pub(super) restoring: Arc<Mutex<BTreeSet<Uid>>>,
 }
 
 /// An error about a claim or its volume.
@@ -73,6 +86,12 @@ pub(crate) enum Error {
          as another claim"
     )]
     Occupied,
+    #[error(
+        "PersistentVolumeClaim {0} is no longer on this node: delete the pod and create it again"
+    )]
+    Elsewhere(String),
+    #[error("cannot restore PersistentVolumeClaim {name}: {source}")]
+    Restore { name: String, source: storage_snapshots::Error },
     #[error("volume {0} is no longer released, or a pod still uses it")]
     InUse(String),
     #[error("failed to query claims from the servers: {0}")]
@@ -81,7 +100,7 @@ pub(crate) enum Error {
     Disk(#[from] io::Error),
 }
 
-/// Deleted claims whose files are not released yet.
+/// Deleted and moved claims whose files are not released yet.
 type Terminating = BTreeMap<Uid, Key>;
 
 /// Whether the pod references the claim.
@@ -101,8 +120,20 @@ impl NodeClaims {
         let names = pod.spec.as_ref().map(references::claims).unwrap_or_default();
         let mut claims = BTreeMap::new();
         for name in names {
-            let claim = self.get(&Key::new(Kind::PersistentVolumeClaim, namespace, name)).await?;
-            let claim = claim.ok_or_else(|| Error::NoClaim(name.to_owned()))?;
+            let key = Key::new(Kind::PersistentVolumeClaim, namespace, name);
+            let missing = || Error::NoClaim(name.to_owned());
+            let mut claim = self.get(&key).await?.ok_or_else(missing)?;
+            if pending_restore(&claim).is_some() {
+                Box::pin(self.restore_files(&claim_uid(&claim), &key)).await?;
+                claim = self.get(&key).await?.ok_or_else(missing)?;
+            }
+            // This node may still have files that the claim had before it left.
+            let has_left =
+                claim.status.as_ref().is_some_and(|status| status.restored_from.is_some())
+                    && !self.is_bound_here(&claim);
+            if has_left || pending_restore(&claim).is_some() {
+                return Err(Error::Elsewhere(name.to_owned()));
+            }
             // A claim and its first pod are bound in one write, so their resource versions match.
             let is_just_bound = claim.metadata().map(|metadata| metadata.resource_version)
                 == pod.metadata().map(|metadata| metadata.resource_version);
@@ -115,6 +146,7 @@ impl NodeClaims {
     /// Spawns the task that watches the claims and empties the trash, until the agent's tasks are
     /// cancelled.
     pub(crate) fn start(&self) {
+        self.snapshots.start_reviews();
         let claims = self.clone();
         let token = self.tasks.token();
         self.tasks.spawn("volume claims", OnExit::Log, async move {
@@ -158,10 +190,34 @@ impl NodeClaims {
 
     async fn handle_item(&self, item: Item, terminating: &mut Terminating) {
         let (objects, is_just_bound) = match item {
-            Item::Restarted { objects, .. } => (objects, false),
-            Item::Event { kind: EventKind::Deleted, .. }
-            | Item::Bookmark(_)
-            | Item::Interrupted(_) => return,
+            Item::Restarted { objects, .. } => {
+                // A claim may have moved away while the watch was down.
+                let entries = self.with_store(ClaimStore::entries).await.unwrap_or_default();
+                let is_listed = |id: &Uid| {
+                    objects
+                        .iter()
+                        .filter_map(v1::Object::metadata)
+                        .any(|metadata| metadata.uid == id.as_str())
+                };
+                for entry in entries {
+                    let record = entry.record;
+                    if record.released_at.is_none()
+                        && !record.name.is_empty()
+                        && !is_listed(&entry.id)
+                    {
+                        let key =
+                            Key::new(Kind::PersistentVolumeClaim, record.namespace, record.name);
+                        terminating.insert(entry.id, key);
+                    }
+                }
+                (objects, false)
+            }
+            // The claim is gone, or is now bound to another node.
+            Item::Event { kind: EventKind::Deleted, object, .. } => {
+                let uid = object.metadata().map(|metadata| Uid::from(&*metadata.uid));
+                return terminating.extend(uid.zip(object.key()));
+            }
+            Item::Bookmark(_) | Item::Interrupted(_) => return,
             Item::Event { kind, object, .. } => (vec![object], kind == EventKind::Added),
         };
         for claim in objects.into_iter().filter_map(parse_claim) {
@@ -169,6 +225,8 @@ impl NodeClaims {
             let key = Key::new(Kind::PersistentVolumeClaim, &*metadata.namespace, &*metadata.name);
             if metadata.deletion_timestamp.is_some() {
                 terminating.insert(claim_uid(&claim), key);
+            } else if pending_restore(&claim).is_some() {
+                self.start_restore(claim_uid(&claim), key);
             } else if let Err(error) = self.provision(&claim, is_just_bound).await {
                 tracing::warn!(claim = %key, %error, "pods cannot use the claim");
             }
@@ -212,8 +270,15 @@ impl NodeClaims {
     /// Releases a deleted claim's files if possible, and returns whether nothing is left to do. No
     /// new pod can get the claim, so once it is unused it stays unused.
     async fn release(&self, uid: &Uid, key: &Key) -> Result<bool, Error> {
+        // The files must not be restored between the read of the claim and their release.
+        let workspace = self.volumes.claims().restore_directory(uid);
+        let Some(_locked) = self.snapshots.try_lock(workspace) else { return Ok(false) };
         // The watch may lag, or predate a restore of the registry.
-        let claim = self.get(key).await?.filter(|claim| claim_uid(claim) == *uid);
+        let claim = self.get_own(uid, key).await?;
+        let claim = match claim {
+            Some(claim) if !self.is_bound_here(&claim) => return self.release_moved(claim).await,
+            claim => claim,
+        };
         let is_deleted = |claim: &PersistentVolumeClaim| {
             claim.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some())
         };
@@ -267,6 +332,14 @@ impl NodeClaims {
             Ok(object) => Ok(parse_claim(object)),
             Err(ClientError::NotFound(_)) => Ok(None),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reads a claim, unless it was replaced, or no longer concerns this node.
+    async fn get_own(&self, uid: &Uid, key: &Key) -> Result<Option<PersistentVolumeClaim>, Error> {
+        match self.get(key).await {
+            Err(Error::Registry(ClientError::Forbidden(_))) => Ok(None),
+            claim => Ok(claim?.filter(|claim| claim_uid(claim) == *uid)),
         }
     }
 

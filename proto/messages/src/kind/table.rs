@@ -272,6 +272,12 @@ macro_rules! with_kinds {
                 plural: "storageclasses", short: ["sc"], scope: Cluster, name: DnsSubdomain,
                 groups: ["storage.k8s.io"], imported: true,
             }
+            /// An incremental copy of a claim, or of a pod's own files.
+            StorageSnapshot {
+                plural: "storagesnapshots", short: [], scope: Namespace, name: DnsSubdomain,
+                groups: [], imported: false,
+                status: status,
+            }
             /// The resources that namespaces consumed in an hour or a day.
             UsageRecord {
                 plural: "usagerecords", short: [], scope: Cluster, name: DnsLabel,

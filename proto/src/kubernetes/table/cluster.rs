@@ -137,13 +137,14 @@ fn storage() -> Vec<Row> {
         row("PersistentVolumeClaimSpec")
             .keeps_zero(&["storageClassName"])
             .ignored(json!({"selector": "LabelSelector", "volumeAttributesClassName": "string"}))
-            .refused(UNSUPPORTED_DATA_SOURCE, json!({"dataSource": "any", "dataSourceRef": "any", "volumeName": "string"}))
+            .refused(UNSUPPORTED_DATA_SOURCE, json!({"dataSourceRef": "any", "volumeName": "string"}))
             .defaults(json!({"resources": {}})),
         row("StorageAmount").types(json!({"storage": "quantity"})),
         row("PersistentVolumeClaimStatus")
-            .internal(&["namespaceUid", "nodeName", "provisioning", "reclaimPolicy", "stateId"])
+            .internal(&["namespaceUid", "nodeName", "provisioning", "reclaimPolicy", "restoredFrom", "stateId"])
             .defaults(json!({"phase": "Pending"})),
         row("StorageClass")
+            .own(&["snapshots"])
             .ignored(json!({
                 "allowedTopologies": [{"matchLabelExpressions": [{"key": "string", "values": ["string"]}]}],
                 "mountOptions": ["string"],

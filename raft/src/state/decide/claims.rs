@@ -57,7 +57,9 @@ fn bound_claim(context: &OperationContext<'_>, name: &str, node: &Node) -> Decid
     let stored = context.registry.claim(&context.key.namespace, name);
     let mut object = stored.map(|record| record.object.clone()).unwrap_or_default();
     if let Some(Body::PersistentVolumeClaim(claim)) = object.body.as_mut() {
-        let provisioning = context.registry.apply_version() >= RECLAIM_POLICIES;
+        // A claim that is to be restored must never get an empty directory.
+        let provisioning = context.registry.apply_version() >= RECLAIM_POLICIES
+            && boss_proto::claims::pending_restore(claim).is_none();
         claim.status =
             Some(PersistentVolumeClaimStatus { provisioning, ..bound_status(claim, node) });
         context.registry.complete_claim_status(claim);

@@ -2,6 +2,7 @@
 //! and some allow only one pod at a time. The caller supplies the state of the claims.
 
 use boss_proto::{
+    claims::{awaits_data_source, requested_move},
     ids::NodeName,
     quantity::Bytes,
     v1::{Node, PersistentVolumeClaim, PodSpec},
@@ -28,6 +29,10 @@ pub enum ClaimAvailability {
     Missing,
     /// The claim is being deleted.
     Terminating,
+    /// The snapshot of the claim's `dataSource` is not Ready.
+    AwaitsDataSource,
+    /// The claim is being moved to another node.
+    Moving,
     /// Another pod uses the claim exclusively.
     InUse {
         /// Name of that pod.
@@ -51,6 +56,8 @@ impl Claim {
         Some(match &self.availability {
             ClaimAvailability::Missing => ClaimProblem::Missing(claim),
             ClaimAvailability::Terminating => ClaimProblem::Terminating(claim),
+            ClaimAvailability::AwaitsDataSource => ClaimProblem::AwaitsDataSource(claim),
+            ClaimAvailability::Moving => ClaimProblem::Moving(claim),
             ClaimAvailability::InUse { pod } => ClaimProblem::InUse { claim, pod: pod.clone() },
             ClaimAvailability::Lost(node) => ClaimProblem::Lost { claim, node: node.to_string() },
             ClaimAvailability::BoundTo(node) if node.as_str() != node_name => {
@@ -75,11 +82,23 @@ impl ClaimAvailability {
         if claim.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some()) {
             return Self::Terminating;
         }
+        if awaits_data_source(claim) {
+            return Self::AwaitsDataSource;
+        }
         match (holder.filter(|_| is_read_write_once_pod(claim)), node) {
             (Some(pod), _) => Self::InUse { pod },
             (None, Some(node)) if node_exists(&node) => Self::BoundTo(node),
             (None, Some(node)) => Self::Lost(node),
             (None, None) => Self::Unbound { bytes: requested_bytes(claim) },
+        }
+    }
+
+    /// Makes a bound claim unavailable while its move is requested.
+    #[must_use]
+    pub fn unless_moving(self, claim: Option<&PersistentVolumeClaim>) -> Self {
+        match self {
+            Self::BoundTo(_) if claim.and_then(requested_move).is_some() => Self::Moving,
+            availability => availability,
         }
     }
 }
@@ -93,6 +112,12 @@ pub enum ClaimProblem {
     /// The claim is being deleted.
     #[error("PersistentVolumeClaim {0} is being deleted: create it again when it is gone")]
     Terminating(String),
+    /// The snapshot of the claim's `dataSource` is not Ready.
+    #[error("PersistentVolumeClaim {0} waits for its dataSource: see `bossctl describe pvc {0}`")]
+    AwaitsDataSource(String),
+    /// The claim is being moved to another node.
+    #[error("PersistentVolumeClaim {0} is being moved to another node")]
+    Moving(String),
     /// Another pod uses the claim exclusively.
     #[error("PersistentVolumeClaim {claim} is for one pod at a time, and pod {pod} has it")]
     InUse {

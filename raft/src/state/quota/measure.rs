@@ -1,6 +1,7 @@
 //! Computes the quota usage of one object.
 
 use boss_proto::{
+    hibernation,
     intent::{PodPhase, SandboxClass},
     lifetime::{self, Suspension},
     quantity::Bytes,
@@ -27,7 +28,9 @@ pub(super) fn measure(object: &Object) -> Measure {
         let classes = class.into_iter().chain(others.filter(|other| Some(*other) != class));
         measure.extend(classes.map(|class| (QuotaResource::PodsOf(class), 1)));
         let charged = |total: ResourceAmounts| {
-            if is_suspended_on_request(object) {
+            if is_hibernated(object) {
+                ResourceAmounts { cpu_millis: 0, memory: 0, ..total }
+            } else if is_suspended_on_request(object) {
                 ResourceAmounts { cpu_millis: 0, ..total }
             } else {
                 total
@@ -53,6 +56,13 @@ fn measure_other_kinds(object: &Object) -> Measure {
             measure.extend(bytes.map(|Bytes(bytes)| (QuotaResource::Storage, bytes)));
         }
         Some(Body::PodSnapshot(snapshot)) => {
+            let bytes = snapshot.status.as_ref().and_then(|status| status.size.parse().ok());
+            measure.extend(bytes.map(|Bytes(bytes)| (QuotaResource::SnapshotStorage, bytes)));
+        }
+        // A snapshot that is staged for a move stores nothing besides the moved files.
+        Some(Body::StorageSnapshot(snapshot))
+            if boss_proto::storage_snapshots::target_node(snapshot).is_none() =>
+        {
             let bytes = snapshot.status.as_ref().and_then(|status| status.size.parse().ok());
             measure.extend(bytes.map(|Bytes(bytes)| (QuotaResource::SnapshotStorage, bytes)));
         }
@@ -98,6 +108,10 @@ fn is_suspended_on_request(object: &Object) -> bool {
     })
 }
 
+fn is_hibernated(object: &Object) -> bool {
+    pod(object).is_some_and(hibernation::frees_resources)
+}
+
 fn pod(object: &Object) -> Option<&Pod> {
     match &object.body {
         Some(Body::Pod(pod)) => Some(pod),
@@ -112,6 +126,7 @@ pub(super) fn has_same_usage(before: Option<&Object>, after: Option<&Object>) ->
         (Some(before), Some(after)) => {
             active_pod_spec(before) == active_pod_spec(after)
                 && is_suspended_on_request(before) == is_suspended_on_request(after)
+                && is_hibernated(before) == is_hibernated(after)
                 && measure_other_kinds(before) == measure_other_kinds(after)
         }
         _ => false,

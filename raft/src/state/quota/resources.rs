@@ -138,6 +138,9 @@ impl QuotaResource {
     /// Whether the resource is enforced at this apply version.
     #[must_use]
     pub fn is_enforced_at(self, version: ApplyVersion) -> bool {
+        if self == Self::Objects(Kind::StorageSnapshot) {
+            return version >= ApplyVersion::WITH_HIBERNATION;
+        }
         if matches!(self, Self::SnapshotStorage | Self::Objects(Kind::PodSnapshot)) {
             return version >= ApplyVersion::WITH_LARGE_OBJECTS;
         }

@@ -1,4 +1,5 @@
-//! The admission handlers of ConfigMaps, Secrets, volume claims and StorageClasses.
+//! The admission handlers of ConfigMaps, Secrets, volume claims, StorageClasses and
+//! StorageSnapshots.
 
 use boss_proto::v1;
 
@@ -34,6 +35,9 @@ impl Handler for v1::Secret {
 impl Handler for v1::PersistentVolumeClaim {
     fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
         request.context.fill_claim(request.old(), self, report);
+        if request.is_create {
+            request.context.check_data_source(request.key, self, report)?;
+        }
         Ok(())
     }
 
@@ -61,5 +65,15 @@ impl Handler for v1::PersistentVolumeClaim {
 impl Handler for v1::StorageClass {
     fn validate(&self, _request: &Request<'_>, report: &mut Report) {
         storage::check_class(self, report);
+    }
+}
+
+impl Handler for v1::StorageSnapshot {
+    fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        request.context.bind_storage_snapshot(request.key, request.old(), self, report)
+    }
+
+    fn admit_status(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        request.context.check_snapshot_status()
     }
 }

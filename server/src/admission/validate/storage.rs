@@ -7,11 +7,13 @@ use boss_proto::{
     claims::ERASE_ON_DELETE,
     labels,
     quantity::Bytes,
+    storage_snapshots::{Location, RETAIN_MAX},
     v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, StorageAmount},
 };
 use boss_raft::state::feasible::claims::requested_bytes;
 
 use super::Report;
+use crate::schedule::Schedule;
 
 pub(crate) fn check_class(class: &boss_proto::v1::StorageClass, report: &mut Report) {
     if !matches!(class.reclaim_policy.as_str(), "Delete" | "Retain") {
@@ -21,6 +23,14 @@ pub(crate) fn check_class(class: &boss_proto::v1::StorageClass, report: &mut Rep
             "use Delete or Retain",
         );
     }
+    let Some(policy) = &class.snapshots else { return };
+    if let Err(problem) = Schedule::parse(&policy.schedule, "") {
+        report.add("snapshots.schedule", problem.to_string(), r#"use "@hourly" or "@every 15m""#);
+    }
+    if policy.retain.is_some_and(|count| !(1..=RETAIN_MAX).contains(&count)) {
+        report.add("snapshots.retain", "is out of range", format!("use 1 to {RETAIN_MAX}"));
+    }
+    report.check("snapshots.location", policy.location.parse::<Location>().map(drop));
 }
 
 const ACCESS_MODES: [&str; 4] =
@@ -56,6 +66,15 @@ pub(super) fn check_templates(field: &str, claims: &[PersistentVolumeClaim], rep
             let problem = format!("{:?} is listed twice", name(claim));
             report.add(format!("{field_path}.metadata.name"), problem, "");
         }
+        // The controller would create the claims without the author's permissions on the source.
+        if claim.spec.as_ref().is_some_and(|spec| spec.data_source.is_some()) {
+            let hint = "create the claims before the StatefulSet";
+            report.add(
+                format!("{field_path}.spec.dataSource"),
+                "is not supported in a template",
+                hint,
+            );
+        }
         check_erase_annotation(&format!("{field_path}.metadata"), claim, report);
         check_spec(&format!("{field_path}.spec"), &claim.spec.clone().unwrap_or_default(), report);
     }
@@ -75,6 +94,7 @@ pub(crate) fn check_change(
         ("spec.accessModes", old_spec.access_modes != new_spec.access_modes),
         ("spec.storageClassName", old_spec.storage_class_name != new_spec.storage_class_name),
         ("spec.volumeMode", old_spec.volume_mode != new_spec.volume_mode),
+        ("spec.dataSource", old_spec.data_source != new_spec.data_source),
     ] {
         if changed {
             report.add(field, "cannot change", hint);

@@ -137,7 +137,7 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
     let current_rules_without = |names: &[&str]| {
         let mut rules = desired.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|resource| !names.contains(&&**resource));
+            resources.retain(|resource| resource != STORAGE_SNAPSHOTS && !names.contains(&&**resource));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
@@ -169,6 +169,7 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
         rule.verbs = to_strings(&WRITE);
     }
     [
+        current_rules_without(&[]),
         current_rules_without(ADDED_WITH_EXTENSIONS),
         rules_without(&[]),
         before_tenants,
@@ -247,6 +248,8 @@ const ADDED_WITH_EXTENSIONS: &[&str] =
     &[BUILDS[0], BUILDS[1], BUILDS[2], "endpoints", "endpointslices", "ingressclasses"];
 /// Not granted to `view`, because `get` on a snapshot gives access to its files.
 const SNAPSHOTS: &str = "podsnapshots";
+/// Added with apply version 13, and not granted to `view` either.
+const STORAGE_SNAPSHOTS: &str = "storagesnapshots";
 const BUILDS: [&str; 3] = ["builds", "buildcacheentries", "imagetags"];
 const CLAIM: &str = "sandboxpools/claim";
 const REVOCATIONS: &str = "revocations";
@@ -322,7 +325,7 @@ fn roles() -> [Object; 6] {
         rule(&["create"], &EXEC),
         rule(&["create"], &[CLAIM]),
         rule(&WRITE, &BUILDS),
-        rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS]),
+        rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS, STORAGE_SNAPSHOTS]),
     ];
     // No `get`: an upgrade would reveal every Secret to subjects already bound to the role.
     let edit = [&view[..], &write, &[rule(&WRITE, &["secrets"])]].concat();

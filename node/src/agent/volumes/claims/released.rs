@@ -176,7 +176,7 @@ fn expires_at(entry: &Entry, retention: Duration) -> Option<i64> {
 }
 
 fn describe(size: Bytes, expires_at: Option<i64>, entry: Entry) -> ReleasedVolume {
-    let Record { namespace, namespace_uid, name, labels, spec, released_at } = entry.record;
+    let Record { namespace, namespace_uid, name, labels, spec, released_at, .. } = entry.record;
     let state = match (entry.is_trashed, released_at) {
         (true, _) => "Trashed",
         (false, Some(_)) => "Retained",

@@ -1,0 +1,239 @@
+//! Decides which scheduled snapshots are due, and which have expired. Pure.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use boss_proto::{
+    claims::{awaits_data_source, pending_restore},
+    intent::{PodPhase, RunState},
+    key::Key,
+    kind::Kind,
+    lifetime,
+    object::Resource,
+    storage_snapshots::{self, Location, Phase, RETAIN_DEFAULT, SCHEDULED, SNAPSHOT_CLASS},
+    v1::{SnapshotPolicy, StorageClass},
+};
+use boss_raft::state::{Record, View};
+
+use super::{Plan, new_snapshot};
+use crate::{
+    controllers::{
+        leader::Write,
+        workloads::storage_snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
+    },
+    schedule::Schedule,
+};
+
+/// The part of a source's name that fits into the name of its snapshot.
+const NAME_PREFIX_LEN_MAX: usize = 200;
+/// A source that is unavailable when its snapshot is due gets it at most this much later.
+const RECHECK_INTERVAL_MS: u64 = 30_000;
+/// How long the snapshots of a deleted claim are kept. Restoring one under the claim's name begins
+/// with that deletion.
+const DELETED_CLAIM_RETENTION_MS: u64 = 24 * 3_600_000;
+
+/// This leader's state of the schedules. A new leader keeps snapshots longer, never shorter.
+#[derive(Default)]
+pub(super) struct Schedules {
+    /// When the sources were last examined, which visits every pod.
+    examined_ms: u64,
+    /// When each claim that still has snapshots was found deleted.
+    deleted_ms: HashMap<Key, u64>,
+}
+
+/// The last time at which each class's schedule fired, by class name.
+type Fired<'a> = HashMap<&'a str, u64>;
+
+impl Schedules {
+    pub(super) fn plan(&mut self, view: &View, now_ms: u64, plan: &mut Plan) {
+        let mut scheduled: BTreeMap<Key, Vec<Snapshot<'_>>> = BTreeMap::new();
+        for snapshot in lookup::all(view, None) {
+            if storage_snapshots::is_scheduled(snapshot.object) {
+                scheduled.entry(snapshot.source_key()).or_default().push(snapshot);
+            }
+        }
+        let fired = last_fired(view, now_ms);
+        plan.needs_polling |= !fired.is_empty() || !scheduled.is_empty();
+        let has_fired = fired.values().any(|fired_ms| *fired_ms > self.examined_ms);
+        if has_fired
+            || (!fired.is_empty() && now_ms.abs_diff(self.examined_ms) >= RECHECK_INTERVAL_MS)
+        {
+            self.examined_ms = now_ms;
+            let sources =
+                view.list(Kind::PersistentVolumeClaim, None).chain(view.list(Kind::Pod, None));
+            for source in sources {
+                let earlier = scheduled.get(&source.key).map_or(&[][..], Vec::as_slice);
+                take_if_due(view, source, earlier, &fired, plan);
+            }
+        }
+        self.deleted_ms.retain(|key, _| scheduled.contains_key(key) && view.get(key).is_none());
+        scheduled.retain(|key, _| {
+            key.kind == Kind::Pod || view.get(key).is_some() || {
+                let deleted_ms = *self.deleted_ms.entry(key.clone()).or_insert(now_ms);
+                now_ms.saturating_sub(deleted_ms) >= DELETED_CLAIM_RETENTION_MS
+            }
+        });
+        if !scheduled.is_empty() {
+            let needed = needed_by_claims(view);
+            for (key, snapshots) in &scheduled {
+                prune(view, key, snapshots, &needed, plan);
+            }
+        }
+    }
+}
+
+fn last_fired(view: &View, now_ms: u64) -> Fired<'_> {
+    let fired = view.list(Kind::StorageClass, None).filter_map(|record| {
+        let policy = StorageClass::from_object(&record.object)?.snapshots.as_ref()?;
+        let schedule = Schedule::parse(&policy.schedule, "").ok()?;
+        Some((record.key.name.as_str(), schedule.last_ms(0, now_ms).unwrap_or(0)))
+    });
+    fired.collect()
+}
+
+/// The name and the snapshot policy of the class of a claim or a pod.
+pub(super) fn policy_of<'a>(
+    view: &'a View,
+    source: &Record,
+) -> Option<(&'a str, &'a SnapshotPolicy)> {
+    let class = if source.kind() == Kind::Pod {
+        let name = source.metadata().annotations.get(SNAPSHOT_CLASS)?;
+        StorageClass::from_object(&view.get(&Key::cluster(Kind::StorageClass, &**name))?.object)?
+    } else {
+        view.class_of(source.claim()?)?
+    };
+    Some((&class.metadata.as_ref()?.name, class.snapshots.as_ref()?))
+}
+
+fn take_if_due(
+    view: &View,
+    source: &Record,
+    earlier: &[Snapshot<'_>],
+    fired: &Fired<'_>,
+    plan: &mut Plan,
+) {
+    let Some((class, policy)) = policy_of(view, source) else { return };
+    let fired_ms = fired.get(class).copied().unwrap_or(0);
+    let since_ms = created_ms(earlier.last().map_or(source, |snapshot| snapshot.record));
+    let is_busy = earlier.iter().any(|snapshot| snapshot.phase() == Phase::Pending);
+    if fired_ms <= since_ms || is_busy || !has_files(source) {
+        return;
+    }
+    let prefix = source.key.name.get(..NAME_PREFIX_LEN_MAX).unwrap_or(&source.key.name);
+    let infix = if source.kind() == Kind::Pod { "pod-" } else { "" };
+    let name = format!("{}-{infix}{}", prefix.trim_end_matches(['.', '-']), fired_ms / 1_000);
+    let location = policy.location.parse().unwrap_or(Location::Peers);
+    let mut snapshot = new_snapshot(source, name, (SCHEDULED, "true"), location);
+    if let Some(pod) = source.pod() {
+        let annotations = &mut snapshot.metadata.get_or_insert_default().annotations;
+        annotations.insert(SANDBOX_ID.to_owned(), lifetime::sandbox_uid(pod).to_owned());
+    }
+    plan.create(snapshot);
+}
+
+/// Whether the source has files on a node that can be captured without memory.
+fn has_files(source: &Record) -> bool {
+    let is_claim_ready = source.claim().is_some_and(|claim| {
+        pending_restore(claim).is_none()
+            && claim
+                .status
+                .as_ref()
+                .is_some_and(|status| status.phase == "Bound" && !status.provisioning)
+    });
+    let is_pod_ready = source.pod().is_some_and(|pod| {
+        let is_stopped = pod.status.as_ref().is_some_and(|status| status.reason == "Stopped");
+        (PodPhase::of(pod) == PodPhase::Running || is_stopped)
+            && pod.spec.as_ref().map(RunState::of) != Some(Ok(RunState::Hibernated))
+    });
+    (is_claim_ready || is_pod_ready) && !source.is_terminating()
+}
+
+/// The namespaces and names of the snapshots that claims are yet to be restored from.
+fn needed_by_claims(view: &View) -> HashSet<(&str, &str)> {
+    let needed = view.list(Kind::PersistentVolumeClaim, None).filter_map(|record| {
+        let claim = record.claim()?;
+        let name = if awaits_data_source(claim) {
+            &claim.spec.as_ref()?.data_source.as_ref()?.name
+        } else {
+            &pending_restore(claim)?.snapshot_name
+        };
+        Some((record.key.namespace.as_str(), name.as_str()))
+    });
+    needed.collect()
+}
+
+fn prune(
+    view: &View,
+    key: &Key,
+    snapshots: &[Snapshot<'_>],
+    needed: &HashSet<(&str, &str)>,
+    plan: &mut Plan,
+) {
+    let source = view.get(key);
+    let retain = match source.map(|source| policy_of(view, source)) {
+        None => None,
+        Some(Some((_, policy))) => Some(policy.retain.unwrap_or(RETAIN_DEFAULT) as usize),
+        // Without a policy, nothing says how many to keep.
+        Some(None) => return,
+    };
+    // The snapshot from which a source of a lost node would be restored is never pruned.
+    let latest = source.and_then(|source| lookup::latest(view, source));
+    let starting_pod =
+        source.and_then(|source| source.pod()).filter(|pod| PodPhase::of(pod) == PodPhase::Pending);
+    let pod_origin =
+        starting_pod.and_then(|pod| pod.status.as_ref()).map(|status| &status.restored_from);
+    let phases: Vec<_> = snapshots.iter().map(Snapshot::phase).collect();
+    for index in expired(&phases, retain) {
+        let Snapshot { record, object } = snapshots[index];
+        let is_needed = needed.contains(&(&*record.key.namespace, &*record.key.name))
+            || pod_origin == Some(&record.key.name)
+            || latest.is_some_and(|latest| std::ptr::eq(latest, object));
+        if !is_needed && !record.is_terminating() {
+            plan.add(&record.key, Write::delete_unchanged(record));
+        }
+    }
+}
+
+/// Returns the positions of the snapshots to delete. They are listed oldest first. `retain` is
+/// `None` if their source is deleted.
+fn expired(phases: &[Phase], retain: Option<usize>) -> Vec<usize> {
+    let Some(retain) = retain else { return (0..phases.len()).collect() };
+    let mut newer_ready = 0;
+    let mut expired = Vec::new();
+    for (index, phase) in phases.iter().enumerate().rev() {
+        let is_expired = match phase {
+            Phase::Pending => false,
+            // The node of a lost snapshot may still come back.
+            Phase::Ready | Phase::Lost => newer_ready >= retain,
+            // The last failure stays, to show its reason.
+            Phase::Failed => phases[index + 1..].iter().any(|later| *later != Phase::Pending),
+        };
+        newer_ready += usize::from(*phase == Phase::Ready);
+        expired.extend(is_expired.then_some(index));
+    }
+    expired
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ready_snapshots_count_towards_the_retention() {
+        for (before, retain, after) in [
+            ("RRR", Some(2), "-RR"),
+            ("RRP", Some(2), "RRP"),
+            ("RFFFP", Some(1), "R--FP"),
+            ("LRFLR", Some(2), "-R-LR"),
+            ("RFP", None, "---"),
+        ] {
+            let phase = |letter| {
+                *Phase::ALL.iter().find(|phase| phase.as_str().starts_with(letter)).unwrap()
+            };
+            let expired = expired(&before.chars().map(phase).collect::<Vec<_>>(), retain);
+            let left = before
+                .char_indices()
+                .map(|(index, letter)| if expired.contains(&index) { '-' } else { letter });
+            assert_eq!(left.collect::<String>(), after, "{before}");
+        }
+    }
+}
