@@ -3,12 +3,14 @@
 
 mod cgroup_mounts;
 mod copying;
+mod detached_mounts;
 mod devices;
 pub mod external;
 mod fork;
 mod identity;
 pub(crate) mod init;
 mod masks;
+mod mount_table;
 mod mounts;
 mod namespaces;
 mod network;
@@ -20,6 +22,7 @@ mod sealed;
 mod seccomp;
 mod sibling;
 mod sysctls;
+mod template;
 mod user_namespace;
 pub mod vm_support;
 mod volumes;
@@ -35,12 +38,18 @@ use boss_guest::{default_user, root_dir};
 use boss_proto::image::Credentials;
 use serde::{Deserialize, Serialize};
 
+use crate::SandboxId;
+
 pub(crate) use copying::{CopyTarget, enter_for_copy};
+pub(crate) use detached_mounts::DetachedMounts;
 pub(crate) use fork::{
     ChildStatus, Forked, StatusSender, check_single_threaded, fork, set_undumpable,
 };
 pub use identity::Identity;
-pub(crate) use namespaces::{ContainerConfig, Namespaces, build, clone_flags, failure_status};
+pub(crate) use mount_table::{ExternalMount, external_mounts};
+pub(crate) use namespaces::{
+    ContainerConfig, Namespaces, build, clone_flags, failure_status, join_cgroups, unshare_cgroups,
+};
 pub(crate) use network::enter_network;
 pub(crate) use pause::Pause;
 pub use private_users::ID_RANGE_SIZE;
@@ -50,6 +59,7 @@ pub(crate) use root_dir::change_directory;
 pub(crate) use sealed::seal;
 pub use seccomp::compile::SeccompFilter;
 pub(crate) use sibling::Sibling;
+pub(crate) use template::Template;
 pub(crate) use user_namespace::gain_capabilities;
 pub use user_namespace::has_subordinate_ids;
 
@@ -379,6 +389,17 @@ pub struct Mount {
     /// Whether the container's mounts below the target propagate to the host.
     #[serde(default)]
     pub is_bidirectional: bool,
+}
+
+impl Mount {
+    /// Whether this is a writable directory in an emptyDir volume of the sandbox's pod. Unlike
+    /// claims and host paths, those are stored under the pod's uid.
+    #[must_use]
+    pub fn is_empty_dir_of(&self, id: &SandboxId) -> bool {
+        self.source.parent().is_some_and(|dir| dir.ends_with(&id.uid))
+            && !self.read_only
+            && self.source.join(&self.sub_path).is_dir()
+    }
 }
 
 /// Adds the failed operation to an I/O error, because users see only the message.

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    commands, descriptors,
+    checkpoint, commands, descriptors,
     files::{self, Exit, ExitKind},
     process::{self, TerminalSize},
     wire,
@@ -81,6 +81,8 @@ pub enum Request {
     },
     /// A request about one process.
     Command(commands::Request),
+    /// Saves the container. Gets one [`Report::Command`] in response.
+    Checkpoint(Box<checkpoint::SaveRequest>),
 
     // Only the `legacy` modules send and serve the requests below.
     /// Runs a program, which is hung up when the peer disconnects. The request carries its
@@ -125,7 +127,8 @@ pub enum Request {
 /// A report from the monitor to the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// The monitor is running, but the sandbox has not started yet.
+    /// The monitor is running, but the sandbox has not started yet. Repeated every second while a
+    /// checkpoint is saved or restored, to the peers that have connected meanwhile.
     Starting,
     /// The sandbox is running.
     Running(Greeting),

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     Fence, FileGroup, Spec, User, cgroup,
+    checkpoint::Restore,
     container::{Identity, Interpreter, RootFs},
 };
 
@@ -38,6 +39,8 @@ pub const EXIT: &str = "exit.json";
 pub const FINAL_OUTPUT: &str = "last-words";
 /// The file to which a container may write its termination message.
 pub const TERMINATION_MESSAGE: &str = "termination-message";
+/// The file that records that the sandbox continues the processes of a checkpoint.
+pub const RESUMED: &str = "resumed";
 /// The monitor's control socket.
 pub const SOCKET: &str = "control.sock";
 
@@ -73,6 +76,9 @@ pub struct Plan {
     // Plans outlive agent upgrades, so the key on disk must not change.
     #[serde(default, rename = "follower")]
     pub shim: Option<Shim>,
+    /// The checkpoint to restore, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
 }
 
 /// A host process that represents a sandbox that runs elsewhere: in a VM, a container engine or

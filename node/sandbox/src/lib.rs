@@ -9,6 +9,7 @@ pub mod values;
 pub mod variables;
 
 pub mod attach;
+pub mod checkpoint;
 pub mod commands;
 pub mod control;
 pub mod copy;

@@ -8,6 +8,25 @@ use std::{fs, io, path::Path};
 
 use crate::files::LogLimits;
 
+/// The file with the first sequence number after the records that were copied from an earlier
+/// execution.
+const CONTINUED_AT: &str = "log-continued-at";
+
+/// Returns the first sequence number of the log in `dir` that no earlier execution's log has.
+#[must_use]
+pub fn first_new_sequence(dir: &Path) -> u64 {
+    fs::read_to_string(dir.join(CONTINUED_AT)).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Adds the log of the exited sandbox in `dir` to the directory `to`, unless that has a log.
+pub fn link(dir: &Path, to: &Path) -> io::Result<()> {
+    if segments(to).next().is_some() {
+        return Ok(());
+    }
+    segments(dir)
+        .try_for_each(|segment| fs::hard_link(segment.path(), to.join(segment.file_name())))
+}
+
 /// Returns the size of the log of the sandbox in `dir`.
 #[must_use]
 pub fn bytes(dir: &Path) -> u64 {

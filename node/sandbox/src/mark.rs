@@ -6,6 +6,7 @@
 use std::{fs, io};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
+use serde::{Deserialize, Serialize};
 
 use crate::SandboxId;
 
@@ -16,7 +17,7 @@ const PROGRAM_BITS: u32 = 18;
 const SANDBOX_BITS: u32 = 63 - PROGRAM_BITS;
 
 /// The mark of a sandbox, or of one exec in it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessMark(u64);
 
 impl ProcessMark {

@@ -4,6 +4,7 @@
 
 mod child_stdio;
 mod control;
+mod criu;
 mod environment;
 mod event_loop;
 mod inherited;
@@ -14,12 +15,16 @@ mod pid_one;
 mod processes;
 mod program_file;
 mod programs;
+mod restore;
 mod rlimits;
+mod save;
 mod screen;
 mod shim;
 mod spawn;
 mod time;
 mod tree;
+mod vfork;
+mod volume_archives;
 
 use std::{
     ffi::CStr,
@@ -120,7 +125,7 @@ fn start_and_wait(
         return Err(StartError::new(Reason::CreateFailed, message));
     }
     processes::inherit(dir, plan);
-    let log = LogWriter::create(PathBuf::from(dir), plan.spec.id.attempt, plan.log)
+    let mut log = LogWriter::create(PathBuf::from(dir), plan.spec.id.attempt, plan.log)
         .map_err(|error| start_error("cannot create the log", error))?;
     // Without the reservation, the exit file is written like any other file.
     let _ = files::reserve(dir, files::EXIT);
@@ -128,13 +133,24 @@ fn start_and_wait(
         .map_err(|error| start_error("cannot read the sandbox's start-time values", error))?;
     let environment = Environment::new(plan, &values);
     drop(values);
-    let (child, reports) = match &plan.shim {
+    let own_checkpoint = plan.restore.as_ref().filter(|restore| !restore.is_copy);
+    if let Some(restore) = own_checkpoint {
+        // The processes matter more than their earlier log.
+        let _ = log.continue_from(restore.checkpoint.dir());
+    }
+    let (child, reports, restored) = match &plan.shim {
         Some(shim) => {
             let (child, reports) = shim::start(dir, plan, shim, environment)?;
-            (child, Some(reports))
+            (child, Some(reports), None)
         }
-        None => (spawn::spawn(dir, plan, environment)?, None),
+        None => match restore::restore(dir, plan, &environment, server)? {
+            Some((child, restored)) => (child, None, Some(restored)),
+            None => (spawn::spawn(dir, plan, environment)?, None, None),
+        },
     };
+    if restored.is_some() || own_checkpoint.is_some() {
+        let _ = File::create(dir.join(files::RESUMED));
+    }
     let running = child.running.clone();
     let state = State {
         format: FORMAT,
@@ -160,9 +176,12 @@ fn start_and_wait(
     if !has_siblings {
         write_state();
     }
-    let (mut exit, processes) = EventLoop::new(dir, plan, child, log, server, signals)
-        .run(dir)
-        .map_err(|error| start_error("the monitor failed", error))?;
+    let mut event_loop = EventLoop::new(dir, plan, child, log, server, signals);
+    if let Some(restored) = restored {
+        event_loop.continue_restored(restored);
+    }
+    let (mut exit, processes) =
+        event_loop.run(dir).map_err(|error| start_error("the monitor failed", error))?;
     if let Some(mut reports) = reports {
         reports.override_exit(&mut exit);
     }

@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     Cgroup, Layout, Mount, SWAP_LIMITS, Version, create_with_parent, existing_base, members,
     own_path, remove_dir, subgroups, trial_name,
@@ -19,7 +21,7 @@ use super::{
 const RECLAIM_STEP: u64 = 32 << 20;
 
 /// A cgroup in a hierarchy that supports freezing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freezer {
     dir: PathBuf,
     is_unified: bool,
@@ -60,6 +62,16 @@ impl Freezer {
             let _ = fs::remove_dir(&trial.dir);
             is_supported.then(|| Self { dir: base.join(name), is_unified })
         })
+    }
+
+    /// Returns the directory of the cgroup.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the processes in the cgroup.
+    pub(crate) fn members(&self) -> BTreeSet<u32> {
+        members_below(&self.dir)
     }
 
     /// Freezes all processes of `groups` and returns whether that is complete. Call it again until

@@ -47,8 +47,22 @@ impl Writer {
         Self { dir, retained_bytes, segments: VecDeque::new(), current: None, length: 0 }
     }
 
-    /// Makes the output of a new writer start at `offset`. Readers see a gap before it.
+    /// Makes the output of a new writer start at `offset`. It replaces any later output on disk.
+    /// Readers see a gap where there is no earlier output.
     pub(crate) fn start_at(&mut self, offset: u64) {
+        for first in segments(&self.dir).unwrap_or_default() {
+            if first < offset {
+                self.segments.push_back(first);
+            } else {
+                let _ = fs::remove_file(segment_path(&self.dir, first));
+            }
+        }
+        // After a rollback, the last of these segments may continue beyond the offset.
+        if length(&self.dir).is_ok_and(|length| length > offset)
+            && let Some(first) = self.segments.pop_back()
+        {
+            let _ = fs::remove_file(segment_path(&self.dir, first));
+        }
         self.length = offset;
         self.current = File::create_new(segment_path(&self.dir, offset)).ok();
         self.segments.extend(self.current.is_some().then_some(offset));

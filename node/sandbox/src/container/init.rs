@@ -65,6 +65,28 @@ impl Init {
         Ok(Self { pid, reports, is_closed: Cell::new(false), children: RefCell::default() })
     }
 
+    /// Returns the handle to a restored init, with the host and container PIDs of the processes that
+    /// the monitor had started under it.
+    pub(crate) fn restored(
+        pid: Pid,
+        reports: OwnedFd,
+        children: impl Iterator<Item = (Pid, u32)>,
+    ) -> Self {
+        let children =
+            children.map(|(host_pid, container_pid)| Adopted { host_pid, container_pid });
+        Self {
+            pid,
+            reports,
+            is_closed: Cell::new(false),
+            children: RefCell::new(children.collect()),
+        }
+    }
+
+    /// Returns the init's host PID.
+    pub(crate) fn pid(&self) -> Pid {
+        self.pid
+    }
+
     /// Runs `child_main` in a child of the init. It must call [`StatusSender::wait`] before `exec`,
     /// because its host PID can only be found while it exists.
     pub(crate) fn fork(&self, child_main: impl FnOnce(StatusSender) -> i32) -> io::Result<Forked> {
@@ -148,10 +170,24 @@ pub(crate) fn connect(channel: &UnixStream) -> io::Result<OwnedFd> {
 /// that starts it. The mount is read-only because the container can open the binary through
 /// `/proc/1/exe`.
 pub(crate) fn install() -> io::Result<(OwnedFd, Command)> {
+    let mount = mount_binary(EXECUTABLE)?;
+    let mut command = Command::new(format!("/proc/self/fd/{}/{NAME}", mount.as_raw_fd()));
+    command.arg0(NAME).env_clear();
+    Ok((mount, command))
+}
+
+/// Like [`install`], for the binary of a saved init. Returns the mount and the open binary.
+pub(crate) fn install_saved(binary: &[u8]) -> io::Result<(OwnedFd, OwnedFd)> {
+    let mount = mount_binary(binary)?;
+    let file = openat(&mount, NAME, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
+    Ok((mount, file))
+}
+
+fn mount_binary(binary: &[u8]) -> io::Result<OwnedFd> {
     let mount = mounts::create("tmpfs", &[("mode", "755")], MountAttrFlags::empty())?;
     let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
     let mut file = File::from(openat(&mount, NAME, flags, Mode::empty())?);
-    file.write_all(EXECUTABLE)?;
+    file.write_all(binary)?;
     file.set_permissions(Permissions::from_mode(0o555))?;
     drop(file);
     mounts::change_attributes(
@@ -160,9 +196,7 @@ pub(crate) fn install() -> io::Result<(OwnedFd, Command)> {
         MountAttrFlags::MOUNT_ATTR_RDONLY,
         MountAttrFlags::empty(),
     )?;
-    let mut command = Command::new(format!("/proc/self/fd/{}/{NAME}", mount.as_raw_fd()));
-    command.arg0(NAME).env_clear();
-    Ok((mount, command))
+    Ok(mount)
 }
 
 /// Like [`install`], but for a process sandbox, whose monitor may not be allowed to mount.

@@ -58,6 +58,8 @@ pub(crate) struct ContainerConfig<'a> {
     pub(crate) users: Option<&'a PrivateUsers>,
     /// Whether the monitor has joined the shared namespaces of another container of the pod.
     pub(crate) has_joined: bool,
+    /// Whether CRIU restores processes into the container.
+    pub(crate) is_restored: bool,
 }
 
 /// Returns the namespaces in which the container's first process must be started.
@@ -91,21 +93,44 @@ impl Namespaces {
         identity: Identity,
         config: ContainerConfig<'_>,
     ) -> io::Result<Self> {
-        let open = |name: &&str| File::open(format!("/proc/{pid}/ns/{name}"));
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let terminals = openat(CWD, format!("/proc/{pid}/root/dev/pts"), flags, Mode::empty());
+        // The mount namespace comes last, because entering it hides the host's /proc.
+        let names = match config.container.network {
+            Network::None => &["cgroup", "ipc", "uts", "net", "mnt"][..],
+            Network::Host | Network::Nat => &["cgroup", "ipc", "uts", "mnt"],
+        };
+        // The user namespace comes first, because it owns the others.
+        let names = config.users.map(|_| "user").into_iter().chain(names.iter().copied());
+        Self::open_named(pid, identity, config, names)
+    }
+
+    /// Like [`Self::open`], for a container that CRIU has restored in this process's network
+    /// namespace.
+    pub(crate) fn open_restored(
+        pid: Pid,
+        identity: Identity,
+        config: ContainerConfig<'_>,
+        init: Option<Rc<Init>>,
+    ) -> io::Result<Self> {
+        // CRIU adds a time namespace where the kernel has them, so that monotonic clocks continue.
+        // That and the cgroup namespace belong to the host's user namespace.
+        let time = Path::new("/proc/self/ns/time").exists().then_some("time");
+        let names = time.into_iter().chain(["cgroup"]).chain(config.users.map(|_| "user"));
+        let opened = Self::open_named(pid, identity, config, names.chain(["ipc", "uts", "mnt"]))?;
+        Ok(Self { init, ..opened })
+    }
+
+    fn open_named<'n>(
+        pid: Pid,
+        identity: Identity,
+        config: ContainerConfig<'_>,
+        names: impl Iterator<Item = &'n str>,
+    ) -> io::Result<Self> {
+        let open = |name: &str| File::open(format!("/proc/{pid}/ns/{name}"));
         // Without this, programs get host terminals, which have no names in the container. An
         // interpreter's container is excluded because the pod controls its /dev.
-        let terminals = terminals.ok().filter(|_| config.root.interpreter.is_none());
+        let terminals = open_terminals(pid).ok().filter(|_| config.root.interpreter.is_none());
         let open_all = || {
-            move_into_link_name_space(open(&"pid")?.as_fd(), None)?;
-            // The mount namespace comes last, because entering it hides the host's /proc.
-            let names = match config.container.network {
-                Network::None => &["cgroup", "ipc", "uts", "net", "mnt"][..],
-                Network::Host | Network::Nat => &["cgroup", "ipc", "uts", "mnt"],
-            };
-            // The user namespace comes first, because it owns the others.
-            let names = config.users.map(|_| &"user").into_iter().chain(names);
+            move_into_link_name_space(open("pid")?.as_fd(), None)?;
             names.map(open).collect::<io::Result<Vec<File>>>()
         };
         let files = open_all().context("open the container's namespaces")?;
@@ -165,6 +190,17 @@ impl Namespaces {
     }
 }
 
+/// Opens the `/dev/pts` of the container of `pid`.
+pub(super) fn open_terminals(pid: Pid) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(openat(CWD, format!("/proc/{pid}/root/dev/pts"), flags, Mode::empty())?)
+}
+
+/// Moves this process into the cgroups that the files belong to.
+pub(crate) fn join_cgroups(join_files: &[File]) -> io::Result<()> {
+    join_files.iter().try_for_each(|mut group| group.write_all(b"0")).context("join the cgroups")
+}
+
 /// Converts an error to a failure message with a stable reason.
 pub(crate) fn failure_status(error: &io::Error) -> ChildStatus {
     use boss_proto::intent::Reason;
@@ -182,9 +218,7 @@ pub(crate) fn failure_status(error: &io::Error) -> ChildStatus {
 pub(crate) fn build(config: ContainerConfig<'_>) -> io::Result<Identity> {
     // A container must not keep running without its monitor.
     prctl::set_pdeathsig(Signal::SIGKILL)?;
-    for mut group in config.join_files {
-        group.write_all(b"0").context("join the cgroups")?;
-    }
+    join_cgroups(config.join_files)?;
     let umask = rustix::process::umask(rustix::fs::Mode::empty());
     let root_dir = root::enter(config, user_namespace::is_initial()?)?;
     unshare_cgroups().context("hide the host's cgroups")?;
@@ -209,8 +243,9 @@ fn create_working_dir(root_dir: &RootDir, dir: Option<&str>) -> io::Result<()> {
         .context(format_args!("create the working directory {dir:?}"))
 }
 
+/// Makes this process's cgroups the roots of a new cgroup namespace.
 #[expect(unsafe_code, reason = "unshare is unsafe because it can unshare the descriptor table")]
-fn unshare_cgroups() -> io::Result<()> {
+pub(crate) fn unshare_cgroups() -> io::Result<()> {
     // SAFETY: the descriptor table is not unshared, and the process is single-threaded.
     Ok(unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWCGROUP) }?)
 }

@@ -60,6 +60,9 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     let cgroup_mounts = CgroupMounts::prepare(limits, is_privileged)?;
     mount_root(config, is_real_root).context("mount the image's layers")?;
     chdir(&root.files)?;
+    // A private user namespace does not own the pod's network, so it could not mount that sysfs.
+    let has_pod_network = users.is_some() && container.network == super::Network::Nat;
+    let pod_sysfs = has_pod_network.then(|| create_sysfs(false)).transpose()?;
     if let Some(users) = users {
         let files = mounts::clone_tree(CWD, ".", Submounts::Exclude)?;
         users.become_root(container.network, config.has_joined)?;
@@ -76,7 +79,8 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     // Through /proc, a module could write to its interpreter's memory.
     let system = match root.interpreter {
         None => {
-            Some((create_sysfs(is_privileged)?, Devices::prepare(is_privileged, is_real_root)?))
+            let sysfs = pod_sysfs.map_or_else(|| create_sysfs(is_privileged), Ok)?;
+            Some((sysfs, Devices::prepare(is_privileged, is_real_root)?))
         }
         Some(_) => None,
     };
@@ -89,6 +93,10 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     boss_guest::trust::install(&root_dir, &container.trusted_ca, &container.sudo_variables)
         .context("install the credential proxy's CA")?;
     volumes::prepare(&root_dir, root, &populated, container.security.read_only_root)?;
+    if config.is_restored && container.security.read_only_root {
+        // CRIU pivots the root through /tmp, and cannot create another directory instead.
+        root_dir.find_or_create(Path::new("/tmp"), Kind::Directory)?;
+    }
     if let Some((sys, devices)) = system {
         for (mount, path) in [(&proc, "/proc"), (&sys, "/sys")] {
             let mount_point = root_dir.find_or_create(Path::new(path), Kind::Directory)?;

@@ -30,6 +30,8 @@ pub enum Feature {
     Processes,
     /// [`Request::ControlWithInput`].
     InputFiles,
+    /// [`Request::Checkpoint`].
+    Checkpoints,
     /// A feature of a newer release, which an agent can see after a rollback.
     #[serde(other)]
     Unknown,
@@ -37,7 +39,7 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this release.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Attach,
         Self::Detach,
         Self::Sessions,
@@ -45,6 +47,7 @@ impl Feature {
         Self::Commands,
         Self::Processes,
         Self::InputFiles,
+        Self::Checkpoints,
     ];
     /// The features of release 0.2.0, which does not list them. Never add to these.
     const IN_RELEASE_0_2: [Self; 4] =
@@ -60,6 +63,7 @@ impl fmt::Display for Feature {
             Self::ExecOptions => "the options of exec",
             Self::Commands => "commands that outlive their client",
             Self::Processes => "attaching to a process that another API started",
+            Self::Checkpoints => "checkpoints",
             Self::InputFiles | Self::Unknown => "this request",
         })
     }

@@ -11,7 +11,7 @@ const FLAG_PARTIAL: u8 = 2;
 const FLAG_UNTERMINATED: u8 = 4;
 
 /// An output stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Stream {
     /// Standard output.
     Stdout,

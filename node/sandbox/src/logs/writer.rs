@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -13,7 +13,11 @@ use boss_proto::limits::LOG_LINE_BYTES_MAX;
 
 use crate::{
     files::LogLimits,
-    logs::record::{Header, Stream, first_sequence, segment_path},
+    logs::{
+        CONTINUED_AT,
+        reader::LogReader,
+        record::{Header, Record, Stream, first_sequence, segment_path},
+    },
 };
 
 /// Writes the log of one execution.
@@ -86,6 +90,24 @@ impl LogWriter {
             batch: Vec::new(),
             batch_lines: 0,
         })
+    }
+
+    /// Copies the log in `earlier`, of the execution that this one continues. Call it first.
+    pub(crate) fn continue_from(&mut self, earlier: &Path) -> io::Result<()> {
+        let mut reader = LogReader::from_start(earlier);
+        while let records @ [_, ..] = &reader.read()?[..] {
+            for Record { header, content } in records {
+                let end = match header {
+                    Header { partial: true, .. } | Header { unterminated: true, .. } => {
+                        Boundary::Part
+                    }
+                    _ => Boundary::Line,
+                };
+                self.record(header.stream, end, content, header.time_us);
+            }
+        }
+        self.flush();
+        fs::write(self.dir.join(CONTINUED_AT), self.sequence.to_string())
     }
 
     /// Appends output. Complete lines are in the file when this returns. A write error loses lines
@@ -301,7 +323,7 @@ fn other_stream(stream: Stream) -> Stream {
 /// Limits the monitor's memory use. It equals the default capacity of a pipe.
 const BATCH_BYTES_MAX: u64 = 64 * 1024;
 
-fn create_segment(dir: &std::path::Path, number: u32) -> io::Result<File> {
+fn create_segment(dir: &Path, number: u32) -> io::Result<File> {
     File::options().append(true).create(true).mode(0o600).open(segment_path(dir, number))
 }
 

@@ -1,6 +1,8 @@
 //! Creates the standard streams of a program, as pipes or as one terminal, and returns the
 //! monitor's and the child's ends.
 
+mod saved;
+
 use std::{
     fs::File,
     io,
@@ -21,6 +23,7 @@ use rustix::{
     termios::{Winsize, tcsetwinsize},
 };
 
+pub(super) use self::saved::{Replacements, SavedStdio, StreamOwner};
 use crate::{descriptors, logs::record::Stream, spec::Attachment};
 
 /// The default number of terminal rows.

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use rustix::event::{PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::{
     control::{DESCRIPTORS_MAX, Report, Request},
@@ -47,6 +47,8 @@ struct Peer {
     follows_log: bool,
     /// Whether the peer has disconnected or stopped reading.
     is_closed: bool,
+    /// Whether the peer connected while the monitor was busy, and has yet to get its state.
+    is_waiting: bool,
 }
 
 impl Server {
@@ -67,6 +69,7 @@ impl Server {
     pub(super) fn broadcast(&mut self, report: Report) {
         self.accept();
         for peer in &mut self.peers {
+            peer.is_waiting = false;
             peer.send(&report);
         }
         self.current = report;
@@ -103,6 +106,36 @@ impl Server {
         self.remove_closed();
     }
 
+    /// Accepts new peers while a checkpoint is saved or restored, and tells them to keep waiting.
+    pub(super) fn report_busy(&mut self) {
+        self.peers
+            .iter_mut()
+            .filter(|peer| peer.is_waiting)
+            .for_each(|peer| peer.send(&Report::Starting));
+        let known = self.peers.len();
+        let current = std::mem::replace(&mut self.current, Report::Starting);
+        self.accept();
+        self.current = current;
+        self.peers[known..].iter_mut().for_each(|peer| peer.is_waiting = true);
+    }
+
+    /// Reports the state to the peers that [`Self::report_busy`] has accepted.
+    pub(super) fn end_busy(&mut self) {
+        for peer in &mut self.peers {
+            if std::mem::take(&mut peer.is_waiting) {
+                peer.send(&self.current);
+            }
+        }
+    }
+
+    /// Returns whether the peer has closed its socket, even if the monitor has not read that yet.
+    pub(super) fn has_hung_up(&self, id: u64) -> bool {
+        self.peers.iter().filter(|peer| peer.id == id).all(|peer| {
+            let mut poll_fds = [PollFd::new(&peer.stream, PollFlags::empty())];
+            matches!(poll(&mut poll_fds, Some(&Timespec::default())), Ok(1..))
+        })
+    }
+
     fn accept(&mut self) {
         while let Ok((stream, _)) = self.listener.accept() {
             if self.peers.len() >= PEERS_MAX || stream.set_nonblocking(true).is_err() {
@@ -118,6 +151,7 @@ impl Server {
                 decoder,
                 follows_log: false,
                 is_closed: false,
+                is_waiting: false,
             };
             peer.send(&self.current);
             self.peers.push(peer);

@@ -1,5 +1,7 @@
 //! The monitor's event loop, which runs from the start of the sandbox until its exit.
 
+mod checkpoints;
+
 use std::{
     fs::File,
     io::{self, Read},
@@ -20,6 +22,7 @@ use rustix::{
 
 use crate::{
     commands::{self, Refusal},
+    container::Template,
     control::{Report, Request},
     files::{Exit, ExitKind, Plan},
     logs::{record::Stream, writer::LogWriter},
@@ -64,6 +67,9 @@ pub(super) struct EventLoop<'a> {
     shutdown: TerminationSchedule,
     terminator: Terminator,
     main_exit: Option<ExitKind>,
+    /// Whether the sandbox was killed after its checkpoint was written.
+    is_hibernated: bool,
+    _template: Option<Template>,
 }
 
 struct Pipe {
@@ -103,6 +109,8 @@ impl<'a> EventLoop<'a> {
             shutdown: TerminationSchedule::default(),
             terminator: Terminator::default(),
             main_exit: None,
+            is_hibernated: false,
+            _template: None,
         }
     }
 
@@ -236,10 +244,10 @@ impl<'a> EventLoop<'a> {
             .min()
     }
 
-    /// Reads the remaining output once no process is left. Reads at most the capacity of each pipe,
+    /// Reads the remaining output once no process runs. Reads at most the capacity of each pipe,
     /// because a process outside the sandbox may have been passed the write end.
     fn drain(&mut self, buffer: &mut [u8]) {
-        for mut pipe in std::mem::take(&mut self.pipes) {
+        for pipe in &mut self.pipes {
             let mut remaining = fcntl_getpipe_size(&pipe.file).unwrap_or(READ_BYTES);
             while remaining > 0 {
                 match pipe.file.read(buffer) {
@@ -336,6 +344,10 @@ impl<'a> EventLoop<'a> {
                 }
                 return Some(is_applied.map(drop));
             }
+            Request::Checkpoint(request) => {
+                let saved = self.checkpoint(&request, received.peer_id);
+                return Some(saved.map_err(|error| Refusal::new(SANDBOX_ERROR, error.to_string())));
+            }
             Request::Stop { grace_ms } => self.stop(Duration::from_millis(grace_ms)),
             Request::Signal { number } => self.signal(number),
             Request::HangUp { session } => {
@@ -366,10 +378,15 @@ impl<'a> EventLoop<'a> {
     }
 
     fn exit(&self) -> Exit {
-        let lost =
-            || ExitKind::Lost { message: "another process collected the exit status".to_owned() };
+        let lost = |message: &str| ExitKind::Lost { message: message.to_owned() };
+        let kind = match &self.main_exit {
+            // This is only reported if the checkpoint is lost.
+            _ if self.is_hibernated => lost("the sandbox was hibernated, and its memory is lost"),
+            Some(kind) => kind.clone(),
+            None => lost("another process collected the exit status"),
+        };
         Exit {
-            kind: self.main_exit.clone().unwrap_or_else(lost),
+            kind,
             started_at_us: self.started_at_us,
             finished_at_us: time::unix_micros(),
             memory_kills: self.memory.total(),

@@ -6,6 +6,7 @@ mod history;
 mod open;
 mod output;
 mod process;
+mod saved;
 mod stdio;
 
 use std::{
@@ -24,7 +25,12 @@ use rustix::{
     process::{Pid, Signal},
 };
 
-pub(super) use self::{client::Client, clients::RECONNECT_TIMEOUT, history::inherit};
+pub(super) use self::{
+    client::Client,
+    clients::RECONNECT_TIMEOUT,
+    history::inherit,
+    saved::{RestoredProcess, SavedProcess},
+};
 use self::{history::History, process::Process};
 use super::{child_stdio::ParentStdio, control::Server, programs::Programs, time};
 use crate::{

@@ -16,7 +16,7 @@ use rustix::{
 };
 
 use crate::{
-    container::Namespaces,
+    container::{Identity, Namespaces},
     control::SANDBOX_STOPPING,
     files::Plan,
     mark::ProcessMark,
@@ -33,7 +33,7 @@ use crate::{
 /// The delay between SIGHUP and SIGKILL for a program whose peer has disconnected.
 const HANG_UP_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// Linux's `PID_MAX_LIMIT`. No process has a higher PID.
-const PID_LIMIT: u32 = 4 * 1024 * 1024;
+pub(super) const PID_LIMIT: u32 = 4 * 1024 * 1024;
 
 /// The exec programs of one sandbox.
 pub(super) struct Programs {
@@ -162,6 +162,16 @@ impl Programs {
     /// Returns the container's `/dev/pts`, if the sandbox is a container.
     pub(super) fn terminals(&self) -> Option<&OwnedFd> {
         self.namespaces.as_ref()?.terminals.as_ref()
+    }
+
+    /// Returns the user of the container's main program.
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        Some(&self.namespaces.as_ref()?.identity)
+    }
+
+    /// Returns the outputs that are drained.
+    pub(super) fn released(&self) -> &[File] {
+        &self.released
     }
 
     /// Sends SIGHUP to a program and schedules the kill of its remaining processes.

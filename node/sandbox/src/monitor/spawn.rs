@@ -230,13 +230,16 @@ pub(super) fn spawn_exec(exec: Exec<'_>, stdio: ExecStdio) -> Result<Pid, StartE
 pub(super) fn sandbox_pid(namespaces: Option<&Namespaces>, pid: Pid) -> u32 {
     // The init may already have reaped the program.
     let adopted = namespaces.and_then(|namespaces| namespaces.init.as_ref()?.container_pid(pid));
-    let from_proc = || {
-        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
-        let status = String::from_utf8_lossy(&status);
-        let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
-        pids.split_ascii_whitespace().last()?.parse().ok()
-    };
-    adopted.or_else(from_proc).unwrap_or(pid.as_raw_pid().unsigned_abs())
+    let host_pid = pid.as_raw_pid().unsigned_abs();
+    adopted.or_else(|| namespace_pid(host_pid)).unwrap_or(host_pid)
+}
+
+/// Returns the PID that a process has in its own PID namespace.
+pub(super) fn namespace_pid(host_pid: u32) -> Option<u32> {
+    let status = fs::read(format!("/proc/{host_pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+    pids.split_ascii_whitespace().last()?.parse().ok()
 }
 
 impl From<ChildStatus> for StartError {
@@ -271,10 +274,12 @@ fn config<'a>(
         cgroups: &plan.cgroups,
         users,
         has_joined: false,
+        is_restored: false,
     }))
 }
 
-fn join_files(plan: &Plan) -> Result<Vec<File>, StartError> {
+/// Creates the cgroups, and opens the files through which a process joins them.
+pub(super) fn join_files(plan: &Plan) -> Result<Vec<File>, StartError> {
     plan.cgroups.iter().map(join_file).collect()
 }
 

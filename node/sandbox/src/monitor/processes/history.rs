@@ -90,9 +90,10 @@ impl History {
         Ok(Self { dir, records_max, bytes_max, finished, removed })
     }
 
-    /// Creates the files of a new command, unless its ID may have run before.
+    /// Creates the files of a new command, unless its ID may have run before. A restored command
+    /// keeps the output that an earlier sandbox has recorded, and gets a new record.
     pub(super) fn create(
-        &self,
+        &mut self,
         record: &Record,
         retry_age: Duration,
     ) -> Result<(record::Writer, output::Writer), Refusal> {
@@ -111,7 +112,13 @@ impl History {
             return Err(Refusal::new(COMMAND_EXISTS, message));
         }
         let dir = self.dir.join(id);
-        fs::create_dir(&dir).map_err(record_failed)?;
+        match fs::create_dir(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                self.finished.retain(|finished| finished.id != *id);
+                let _ = fs::remove_file(dir.join(record::FILE));
+            }
+            created => created.map_err(record_failed)?,
+        }
         let writer = record::Writer::create(&dir, record.spec.clone(), record.started_at_us)
             .inspect_err(|_| drop(fs::remove_dir_all(&dir)))
             .map_err(record_failed)?;

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     attach::AttachInfo,
     commands::{RESTORED, Refusal, record::Record},
-    files,
+    files::{self, Plan},
     monitor::time,
     process::{Open, Start},
 };
@@ -61,16 +61,11 @@ impl Processes {
     pub(in crate::monitor) fn restore(&mut self, dir: &Path, context: &mut Context<'_>) {
         let Ok(Some(records)) = files::read::<Vec<Record>>(dir, RESTORED) else { return };
         let _ = fs::remove_file(dir.join(RESTORED));
-        // The pod that was replaced has recorded these commands as finished.
-        for record in records.iter().filter(|record| self.is_stored(&record.id)) {
-            let _ = fs::remove_dir_all(self.dir.join(&record.id));
-        }
         for Record { id, spec, output_bytes, .. } in records {
             let restored_offset = Some(output_bytes.min(u64::MAX / 2));
-            let start =
-                Some(Start { spec, keep_output: true, restored_offset, ..Start::default() });
+            let start = Start { spec, keep_output: true, restored_offset, ..Start::default() };
             // A command that cannot be recorded runs on without a record.
-            let _ = self.find_or_start(&Open { id, start, ..Open::default() }, context);
+            let _ = self.start(&Open { id, ..Open::default() }, &start, context);
         }
     }
 
@@ -118,18 +113,9 @@ impl Processes {
             process.stdio.emulate_screen();
         }
         if start.keep_output {
-            let disk_limit = context.plan.spec.limits.disk_bytes_max;
-            let history = match &mut self.history {
-                Some(history) => history,
-                none => {
-                    none.insert(History::open(self.dir.clone(), disk_limit).map_err(record_failed)?)
-                }
-            };
             // Write the record first, so that a retry finds it whatever happens next.
-            let (record, output) =
-                history.create(&process.record, Duration::from_millis(start.retry_age_ms))?;
-            process.record_file = Some(record);
-            process.stdio.output.disk = Some(output);
+            let retry_age = Duration::from_millis(start.retry_age_ms);
+            self.create_record(&mut process, context.plan, retry_age)?;
         } else {
             // The variables may be secrets, and the caller did not ask for them to be recorded.
             process.record.spec.env.clear();
@@ -144,6 +130,26 @@ impl Processes {
         self.table.retain(|old| old.record.id != request.id || !old.clients.is_empty());
         self.table.push(process);
         self.update_lock();
+        Ok(())
+    }
+
+    /// Makes the process a command, with a record and output on disk.
+    pub(super) fn create_record(
+        &mut self,
+        process: &mut Process,
+        plan: &Plan,
+        retry_age: Duration,
+    ) -> Result<(), Refusal> {
+        let disk_limit = plan.spec.limits.disk_bytes_max;
+        let history = match &mut self.history {
+            Some(history) => history,
+            none => {
+                none.insert(History::open(self.dir.clone(), disk_limit).map_err(record_failed)?)
+            }
+        };
+        let (record, output) = history.create(&process.record, retry_age)?;
+        process.record_file = Some(record);
+        process.stdio.output.disk = Some(output);
         Ok(())
     }
 

@@ -44,10 +44,10 @@ pub(in crate::monitor) struct Process {
     pub(super) is_internal: bool,
     /// `None` once the process has been reaped and its PID may be reused, and for the main process,
     /// which the event loop supervises.
-    child: Option<Launched>,
+    pub(super) child: Option<Launched>,
     /// The deadline for the PID in the sandbox, until that is recorded.
     starting_until: Option<Duration>,
-    timeout_at: Option<Duration>,
+    pub(super) timeout_at: Option<Duration>,
     is_restored: bool,
     timed_out: bool,
     is_kill_requested: bool,
@@ -234,6 +234,13 @@ impl Process {
         let deadlines =
             [self.timeout_at, self.starting_until, final_output, self.clients.next_deadline()];
         deadlines.into_iter().flatten().min()
+    }
+
+    /// Finishes the record of a process that has exited, without waiting for more output.
+    pub(super) fn finish_if_exited(&mut self, buffer: &mut [u8], programs: &mut Programs) {
+        if self.exit.is_some() {
+            self.advance(buffer, programs, true);
+        }
     }
 
     /// Reads output, enforces the timeout, and finishes the record after the exit. If the whole

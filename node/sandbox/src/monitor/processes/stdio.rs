@@ -38,9 +38,9 @@ pub(super) struct Stdio {
     pub(super) screen: Option<Screen>,
     /// Whether the input stays open for the next client after a client's EOF.
     pub(super) ignores_eof: bool,
-    unread_input: VecDeque<u8>,
+    pub(super) unread_input: VecDeque<u8>,
     /// Whether to close the input once it is all written.
-    is_input_complete: bool,
+    pub(super) is_input_complete: bool,
 }
 
 impl Stdio {
@@ -143,10 +143,15 @@ impl Stdio {
         self.read_at_least(|_| 1, buffer);
     }
 
+    /// Reads all output that the pipes or the terminal hold.
+    pub(super) fn read_buffered(&mut self, buffer: &mut [u8]) {
+        self.read_at_least(|pipe| fcntl_getpipe_size(pipe).unwrap_or(TERMINAL_BYTES_MAX), buffer);
+    }
+
     /// Reads the buffered output of a process that has exited, and returns the outputs that its
     /// descendants still hold open.
     pub(super) fn close(&mut self, buffer: &mut [u8]) -> Vec<File> {
-        self.read_at_least(|pipe| fcntl_getpipe_size(pipe).unwrap_or(TERMINAL_BYTES_MAX), buffer);
+        self.read_buffered(buffer);
         self.unread_input = VecDeque::new();
         std::mem::take(&mut self.ends).outputs.into_iter().map(|(_, pipe)| pipe).collect()
     }

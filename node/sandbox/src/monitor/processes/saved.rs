@@ -1,0 +1,170 @@
+//! Saves the process table for a checkpoint, and continues it when the checkpoint is restored.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
+    time::Duration,
+};
+
+use nix::libc;
+use rustix::process::Pid;
+use serde::{Deserialize, Serialize};
+
+use super::{MAIN, Processes, process::Process, stdio::Stdio};
+use crate::{
+    commands::record::Record,
+    files::Plan,
+    logs::record::Stream,
+    mark::ProcessMark,
+    monitor::{
+        child_stdio::{ParentStdio, SavedStdio, StreamOwner},
+        programs::{Launched, Programs},
+        time,
+    },
+};
+
+/// A running process of the table.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::monitor) struct SavedProcess {
+    pub(in crate::monitor) record: Record,
+    pub(in crate::monitor) stdio: SavedStdio,
+    /// `None` for the main process.
+    mark: Option<ProcessMark>,
+    is_command: bool,
+    is_internal: bool,
+    linger: Option<Duration>,
+    /// The time that is left until its timeout.
+    timeout: Option<Duration>,
+    unread_input: Vec<u8>,
+    is_input_complete: bool,
+    /// The output in memory, which ends at `record.output_bytes`.
+    recent_output: Vec<(Stream, Vec<u8>)>,
+    screen: Option<Vec<u8>>,
+}
+
+/// A saved process that runs again.
+pub(in crate::monitor) struct RestoredProcess {
+    pub(in crate::monitor) saved: SavedProcess,
+    pub(in crate::monitor) pid: Pid,
+    pub(in crate::monitor) ends: ParentStdio,
+}
+
+impl Processes {
+    /// Empties the streams of the frozen container, whose buffers CRIU does not save, and describes
+    /// the running processes, starting with the main one.
+    pub(in crate::monitor) fn save(
+        &mut self,
+        main_outputs: &[(Stream, &File)],
+        programs: &mut Programs,
+        container: StreamOwner<'_>,
+        buffer: &mut [u8],
+    ) -> io::Result<Vec<SavedProcess>> {
+        let mut saved = Vec::new();
+        for process in &mut self.table {
+            process.stdio.read_buffered(buffer);
+            process.finish_if_exited(buffer, programs);
+            if process.record.end.is_some() {
+                continue;
+            }
+            take_back_input(&mut process.stdio)?;
+            let ends = &process.stdio.ends;
+            let outputs = ends.outputs.iter().map(|(stream, file)| (*stream, file));
+            let outputs = outputs.chain(main_outputs.iter().copied().filter(|_| process.is_main()));
+            let stdio = SavedStdio::describe(outputs, ends.input.as_ref(), container)?;
+            saved.push(describe(process, stdio));
+        }
+        Ok(saved)
+    }
+
+    /// Drops all clients and processes without recording their exits, because they continue when
+    /// the checkpoint is restored.
+    pub(in crate::monitor) fn forget_running(&mut self) {
+        self.table.truncate(MAIN + 1);
+        self.table[MAIN].clients = Default::default();
+    }
+
+    /// Continues the main process, whose streams the table already has.
+    pub(in crate::monitor) fn continue_main(&mut self, saved: SavedProcess) {
+        let main = &mut self.table[MAIN];
+        main.clients.expected_starter = None;
+        main.stdio.output.start_at(start_offset(&saved));
+        restore_buffers(&mut main.stdio, saved);
+    }
+
+    /// Continues a process other than the main one.
+    pub(in crate::monitor) fn continue_process(&mut self, restored: RestoredProcess, plan: &Plan) {
+        let RestoredProcess { mut saved, pid, ends } = restored;
+        let mut process = Process::default();
+        process.record = saved.record.clone();
+        process.is_internal = saved.is_internal;
+        process.clients.linger = saved.linger;
+        process.timeout_at = saved.timeout.map(|timeout| time::boottime() + timeout);
+        process.stdio.ends = ends;
+        process.stdio.output.retains_recent = !saved.is_command;
+        if saved.is_command {
+            // Its output is on disk. A command that cannot be recorded runs on without a record.
+            saved.recent_output.clear();
+            let _ = self.create_record(&mut process, plan, Duration::ZERO);
+            process.record_file.iter_mut().for_each(|file| file.started(saved.record.pid));
+        }
+        let sandbox_pid = saved.record.pid;
+        process.child = saved.mark.map(|mark| Launched { pid, mark, sandbox_pid, relay: None });
+        process.stdio.output.start_at(start_offset(&saved));
+        restore_buffers(&mut process.stdio, saved);
+        self.table.push(process);
+        self.update_lock();
+    }
+}
+
+fn describe(process: &mut Process, stdio: SavedStdio) -> SavedProcess {
+    let output = &process.stdio.output;
+    SavedProcess {
+        record: Record { output_bytes: output.end(), ..process.record.clone() },
+        stdio,
+        mark: process.child.as_ref().map(|child| child.mark),
+        is_command: process.is_command(),
+        is_internal: process.is_internal,
+        linger: process.clients.linger,
+        timeout: process.timeout_at.map(|deadline| deadline.saturating_sub(time::boottime())),
+        unread_input: process.stdio.unread_input.iter().copied().collect(),
+        is_input_complete: process.stdio.is_input_complete,
+        recent_output: output.since(0).map(|chunk| (chunk.stream, chunk.data)).collect(),
+        screen: process.stdio.screen.as_mut().map(|screen| screen.render().unwrap_or_default()),
+    }
+}
+
+/// Moves the input that the process has not read from its pipe back into the monitor's queue.
+fn take_back_input(stdio: &mut Stdio) -> io::Result<()> {
+    let Some(input) = stdio.ends.input.as_ref().filter(|_| stdio.ends.terminal.is_none()) else {
+        return Ok(());
+    };
+    let path = format!("/proc/self/fd/{}", input.as_raw_fd());
+    let mut reader = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    let mut unread = Vec::new();
+    // This ends with `WouldBlock`, since the monitor holds the write end.
+    let _ = reader.read_to_end(&mut unread);
+    unread.extend(&stdio.unread_input);
+    stdio.unread_input = unread.into();
+    Ok(())
+}
+
+fn start_offset(saved: &SavedProcess) -> u64 {
+    let recent: usize = saved.recent_output.iter().map(|(_, data)| data.len()).sum();
+    saved.record.output_bytes.saturating_sub(recent as u64)
+}
+
+fn restore_buffers(stdio: &mut Stdio, saved: SavedProcess) {
+    stdio.unread_input = saved.unread_input.into();
+    stdio.is_input_complete = saved.is_input_complete;
+    saved.recent_output.iter().for_each(|(stream, data)| stdio.output.push(*stream, data));
+    if saved.screen.is_some() {
+        stdio.emulate_screen();
+    }
+    if let Some(size) = saved.stdio.terminal_size() {
+        stdio.resize(size);
+    }
+    if let Some((screen, contents)) = stdio.screen.as_mut().zip(saved.screen) {
+        screen.process(&contents);
+    }
+}

@@ -1,0 +1,89 @@
+//! Saves the emptyDir volumes of a checkpoint that the restored pod would lack, and restores them.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use rustix::{
+    process::{Gid, Uid, fchdir},
+    thread::{move_into_link_name_space, set_thread_res_gid, set_thread_res_uid},
+};
+
+use super::{control::Server, criu};
+use crate::checkpoint::Checkpoint;
+
+/// One volume of a container.
+pub(super) struct Volume<'a> {
+    /// Its position among the checkpoint's external mounts.
+    pub(super) index: usize,
+    pub(super) mount: &'a OwnedFd,
+    /// The container's user namespace, in which the owners of the files are meaningful.
+    pub(super) users: Option<&'a File>,
+}
+
+impl Volume<'_> {
+    /// Writes the archive. The container must be frozen.
+    pub(super) fn save(&self, checkpoint: &Checkpoint, server: &mut Server) -> io::Result<()> {
+        let mut tar = tar();
+        tar.args(["--create", "--sparse", "--warning=no-file-ignored", "."]);
+        tar.stdout(File::create(self.archive(checkpoint))?);
+        self.run(tar, server)
+    }
+
+    /// Extracts the archive, if the checkpoint has one. No container may use the volume.
+    pub(super) fn restore(&self, checkpoint: &Checkpoint, server: &mut Server) -> io::Result<()> {
+        let archive = match File::open(self.archive(checkpoint)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened?,
+        };
+        remove_files(format!("/proc/self/fd/{}", self.mount.as_raw_fd()).into())?;
+        let mut tar = tar();
+        tar.args(["--extract", "--same-owner", "--same-permissions"]).stdin(archive);
+        self.run(tar, server)
+    }
+
+    fn archive(&self, checkpoint: &Checkpoint) -> PathBuf {
+        checkpoint.dir().join(format!("volume-{}.tar", self.index))
+    }
+
+    fn run(&self, tar: Command, server: &mut Server) -> io::Result<()> {
+        let mount = self.mount.try_clone()?;
+        let users = self.users.map(File::try_clone).transpose()?;
+        criu::run(tar, server, move || {
+            fchdir(&mount)?;
+            if let Some(users) = &users {
+                move_into_link_name_space(users.as_fd(), None)?;
+                set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
+                set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn tar() -> Command {
+    let mut tar = criu::host_command(Path::new("tar"));
+    tar.args(["--file=-", "--format=posix", "--numeric-owner", "--xattrs", "--xattrs-include=*"]);
+    tar
+}
+
+/// Removes what an init container has written, so that tar cannot follow a symbolic link out of the
+/// volume. Directories stay, because they may be mounted as subPaths.
+fn remove_files(root: PathBuf) -> io::Result<()> {
+    let mut pending = vec![root];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                pending.push(entry.path());
+            } else {
+                fs::remove_file(entry.path())?;
+            }
+        }
+    }
+    Ok(())
+}
