@@ -31,7 +31,9 @@ pub enum Bug {
     CommandOutputSkipped,
     ClaimedPodStaysInPool,
     SnapshotNotCopied,
+    VolumeSnapshotNotCopied,
     PartialFork,
+    MoveLosesMemory,
     JobRetried,
     UnreadyEndpoint,
     VolumeEmptied,
@@ -88,7 +90,7 @@ mod selection {
     use super::{Bug, BugConfigError, VARIABLE};
 
     /// The name and effect of each bug.
-    const NAMES: [(&str, Bug); 30] = [
+    const NAMES: [(&str, Bug); 32] = [
         // A leader serves reads without confirming its leadership.
         ("stale-read", Bug::StaleRead),
         // The log acknowledges entries before it has written them.
@@ -107,8 +109,12 @@ mod selection {
         ("claimed-pod-stays-in-pool", Bug::ClaimedPodStaysInPool),
         // A sandbox snapshot is acknowledged without being replicated to another node.
         ("snapshot-not-copied", Bug::SnapshotNotCopied),
+        // A snapshot of a claim is acknowledged with one copy.
+        ("volume-snapshot-not-copied", Bug::VolumeSnapshotNotCopied),
         // The pods of a fork are committed one at a time.
         ("partial-fork", Bug::PartialFork),
+        // A moved pod starts anew instead of being restored.
+        ("move-loses-memory", Bug::MoveLosesMemory),
         // Permissions come from a table that is not refreshed when a binding is deleted.
         ("stale-rights", Bug::StalePermissions),
         // Request ids are silently forgotten after one second.

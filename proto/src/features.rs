@@ -153,6 +153,8 @@ words! {
         NetworkEncryption = "networkEncryption",
         /// Snapshots of sandboxes, and sandboxes that start from one.
         Snapshots = "snapshots",
+        /// Snapshots that include the memory of a sandbox, and sandboxes that continue from one.
+        MemorySnapshots = "snapshots.memory",
         /// Steps of image builds.
         Builds = "builds",
         /// A standard input that stays open for attach.
@@ -165,6 +167,8 @@ words! {
         Stop = "stop",
         /// Pods that are suspended and resumed, on request or while they are idle.
         Suspend = "suspend",
+        /// Pods whose memory is saved to disk and restored, on the same node or on another.
+        Hibernate = "hibernate",
         /// Pods that have exited and are started again with their files.
         Restart = "restart",
         /// Containers that keep their files when the restart policy restarts them.
@@ -226,6 +230,7 @@ impl Feature {
             RunState::Running => None,
             RunState::Stopped => Some(Self::Stop),
             RunState::Suspended => Some(Self::Suspend),
+            RunState::Hibernated => Some(Self::Hibernate),
         }
     }
 
@@ -356,6 +361,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         idle,
         // The servers implement this.
         recovery: _,
+        hibernation: _,
         // Implied by the artifact type, which providers declare separately.
         virtual_machine: _,
         // These select the provider in other ways.

@@ -231,6 +231,8 @@ words! {
         Stopped = "Stopped",
         /// The pod keeps its processes and their memory, and uses no CPU time.
         Suspended = "Suspended",
+        /// The pod's memory and files are saved on disk. It uses no CPU, memory or address.
+        Hibernated = "Hibernated",
     }
 }
 
@@ -297,6 +299,8 @@ words! {
         Running = "Running",
         /// The sandbox is frozen or saved to disk.
         Suspended = "Suspended",
+        /// The sandbox has no processes, and can be restored from its checkpoint.
+        Hibernated = "Hibernated",
         /// A stop was requested.
         Stopping = "Stopping",
         /// The sandbox has exited.
@@ -316,7 +320,9 @@ impl SandboxState {
     pub fn phase(self) -> PodPhase {
         match self {
             Self::Pending | Self::Preparing | Self::Created | Self::Starting => PodPhase::Pending,
-            Self::Running | Self::Suspended | Self::Stopping => PodPhase::Running,
+            Self::Running | Self::Suspended | Self::Hibernated | Self::Stopping => {
+                PodPhase::Running
+            }
             Self::Exited | Self::Removed => PodPhase::Succeeded,
             Self::Failed => PodPhase::Failed,
             Self::Unknown => PodPhase::Unknown,
@@ -368,6 +374,10 @@ words! {
         NetworkUnavailable = "NetworkUnavailable",
         /// The pod fits on no node.
         Unschedulable = "Unschedulable",
+        /// The sandbox's memory could not be saved. The sandbox keeps running.
+        CheckpointFailed = "CheckpointFailed",
+        /// The sandbox could not be restored from its checkpoint, which is kept.
+        RestoreFailed = "RestoreFailed",
     }
 }
 

@@ -23,6 +23,10 @@ pub const SUSPENDED_REFUSAL: &str = "the pod is suspended";
 pub const SUSPEND_FAILED: &str = "SuspendFailed";
 /// The `status.reason` of a pod that its node failed to resume. The node retries.
 pub const RESUME_FAILED: &str = "ResumeFailed";
+/// The type of the condition that is `False` if a node failed to hibernate a pod.
+pub const HIBERNATED_CONDITION: &str = "Hibernated";
+/// The type of the condition that is `False` if a node failed to restore a hibernated pod.
+pub const RESUMED_CONDITION: &str = "Resumed";
 
 /// The annotation that wakes an idle pod when its value changes.
 pub const WAKE: &str = "boss.dev/wake";

@@ -5,6 +5,7 @@ mod admission;
 mod backpressure;
 mod builds;
 mod conditions;
+mod data_keys;
 mod driver;
 mod events;
 mod leader;
@@ -61,6 +62,7 @@ use crate::{
             job::{Jobs, OrphanedPods},
             lifetimes::Lifetimes,
             lost_pods::LostPods,
+            moves::Moves,
             network_policies::NetworkPolicies,
             pod_snapshots::PodSnapshots,
             pool_images::PoolImages,
@@ -171,7 +173,10 @@ pub fn start(parts: &ControllerDeps) {
         FinishedPods::new(context.leader, context.clock, context.terminated_pods_max)
     });
     parts.spawn(&shared, Lifetimes::new);
+    parts.spawn(&shared, Moves::new);
     parts.spawn(&shared, PodSnapshots::new);
+    parts.spawn(&shared, workloads::storage_snapshots::StorageSnapshots::new);
+    parts.spawn(&shared, workloads::claim_snapshots::ClaimSnapshots::new);
     parts.spawn(&shared, builds::Builds::new);
     parts.spawn(&shared, |context| Namespaces::new(context.leader, context.backpressure));
     parts.spawn(&shared, |context| Definitions::new(context.leader));
@@ -186,6 +191,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, |context| Revocations::new(context.leader, context.clock));
     parts.spawn(&shared, |context| EventRetention::new(context.leader, context.clock));
     parts.spawn(&shared, |context| Leases::new(context.leader, context.clock));
+    parts.spawn(&shared, maintenance::bucket::BucketMaintenance::new);
     let usage_interval = parts.usage_interval;
     parts.spawn(&shared, move |context| {
         UsageCollector::new(context.leader, context.sessions, context.clock, usage_interval)

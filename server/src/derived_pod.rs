@@ -2,7 +2,7 @@
 //! default. Pure.
 
 use boss_proto::{
-    annotations,
+    annotations, hibernation,
     intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
@@ -73,6 +73,9 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
         boss_trace::ANNOTATION,
         RESTORING,
         PREVIOUS_NODE,
+        hibernation::FAILURE,
+        hibernation::MOVE_REQUEST,
+        hibernation::TRANSITION,
     ]) {
         metadata.annotations.remove(key);
     }

@@ -45,7 +45,11 @@ use crate::{
     listeners::ListenError,
     pki::self_revocation::RevocationStatus,
     reads::{Consistency, Reads},
-    sessions::{Sessions, tunnels::DialError},
+    sessions::{
+        Sessions,
+        tunnels::DialError,
+        waking::{self, IfHibernated},
+    },
 };
 
 /// The interval at which a long-running request is authorized again.
@@ -175,7 +179,22 @@ impl SandboxRouter {
                     return Err(denied.failure);
                 }
             }
-            let Key { kind, namespace, name } = request.address.key.clone();
+            let key = &request.address.key;
+            if let Some(sandbox_uid) = waking::unavailable_sandbox(&view, key) {
+                drop(view);
+                let waking =
+                    self.deps.sessions.await_available(key, &sandbox_uid, IfHibernated::Wake);
+                match timeout(remaining, waking).await {
+                    Ok(Ok(())) | Err(_) => {}
+                    Ok(Err(crate::error::Error::Unavailable(_))) => {
+                        return Err(Failure::Unavailable);
+                    }
+                    Ok(Err(_)) => return Err(Failure::NotRunning),
+                }
+                view = self.deps.local_view().await?;
+                continue;
+            }
+            let Key { kind, namespace, name } = key.clone();
             let filter =
                 WatchFilter { kind, namespace: Some(namespace), node: None, name: Some(name) };
             let mut changes = self.deps.raft.watch(filter, view.revision());

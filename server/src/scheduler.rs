@@ -9,6 +9,7 @@ mod explain;
 pub mod explanation;
 mod images;
 mod inter_pod;
+mod moves;
 pub mod place_on_create;
 mod preempt;
 pub(crate) mod pulls;
@@ -38,6 +39,7 @@ use boss_raft::state::{
 use self::{
     cluster::Candidate,
     inter_pod::InterPodConstraints,
+    moves::Checkpoint,
     queue::depends_on_other_pods,
     rankings::{RankedNode, Ranking, Template},
 };
@@ -127,7 +129,9 @@ fn place_on(cluster: &mut Cluster, pod: &Record, node: NodeName) -> Option<Place
 
 /// Whether the pod's placement depends only on its template, so that a cached ranking applies.
 fn can_use_ranking(cluster: &Cluster, pod: &Record, spec: &PodSpec) -> bool {
-    !depends_on_other_pods(spec) && cluster.evaluates_like_template(pod)
+    !depends_on_other_pods(spec)
+        && cluster.evaluates_like_template(pod)
+        && Checkpoint::of_successor(pod).is_none()
 }
 
 /// Places the pod with its template's cached ranking. Returns `None` if it fits nowhere.
@@ -204,6 +208,8 @@ struct Evaluator<'a> {
     constraints: &'a InterPodConstraints,
     images: Vec<String>,
     claims: Vec<Claim>,
+    /// The checkpoint from which the pod continues, if any.
+    checkpoint: Option<Checkpoint>,
 }
 
 impl<'a> Evaluator<'a> {
@@ -214,7 +220,8 @@ impl<'a> Evaluator<'a> {
         constraints: &'a InterPodConstraints,
     ) -> Self {
         let images = images::needed_by(&pod.key.namespace, spec);
-        Self { cluster, pod, spec, constraints, images, claims: cluster.claims_of(pod) }
+        let checkpoint = Checkpoint::of(cluster, pod);
+        Self { cluster, pod, spec, constraints, images, claims: cluster.claims_of(pod), checkpoint }
     }
 
     /// Evaluates nodes until the ranking has enough of them. Returns the last node taken in
@@ -283,6 +290,12 @@ impl<'a> Evaluator<'a> {
             providers.retain(|provider| feature.is_offered_by(provider));
             if providers.is_empty() {
                 fits = Err(vec![Rejected::Feature { feature, field }]);
+            }
+        }
+        if let (Ok(providers), Some(checkpoint)) = (&mut fits, &self.checkpoint) {
+            providers.retain(|provider| checkpoint.can_be_restored_by(provider));
+            if providers.is_empty() {
+                fits = Err(vec![checkpoint.rejection()]);
             }
         }
         let files = files::check(&self.claims, self.spec, node, &used);

@@ -16,11 +16,13 @@ pub(crate) mod profiles;
 mod relay;
 mod session;
 pub(crate) mod snapshots;
+pub(crate) mod storage_snapshots;
 mod streams;
 mod table;
 pub(crate) mod tunnels;
 mod usage;
 mod volumes;
+pub(crate) mod waking;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -78,6 +80,8 @@ pub struct SessionsDeps {
     pub cluster_id: ClusterId,
     /// This server's id.
     pub server_id: ServerId,
+    /// The bucket and the data keys.
+    pub storage: crate::bucket::Storage,
 }
 
 /// Every session of this server and, on the leader, the liveness of every node.
@@ -152,6 +156,10 @@ impl Sessions {
         authenticator: Authenticator,
     ) -> PodsService {
         PodsService::new(Arc::clone(self), reads, webhooks, access_changes, authenticator)
+    }
+
+    pub(crate) fn storage(&self) -> &crate::bucket::Storage {
+        &self.deps.storage
     }
 
     pub(crate) fn tasks(&self) -> &Tasks {

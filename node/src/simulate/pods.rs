@@ -76,7 +76,9 @@ fn desired_phase(pod: &Pod) -> PodPhase {
         Some(Ok(RunState::Stopped) | Err(_)) => PodPhase::Pending,
         // Nothing else would terminate the pod, so its Job would never complete.
         Some(Ok(RunState::Running)) | None if is_job_pod => PodPhase::Succeeded,
-        Some(Ok(RunState::Running | RunState::Suspended)) | None => PodPhase::Running,
+        Some(Ok(RunState::Running | RunState::Suspended | RunState::Hibernated)) | None => {
+            PodPhase::Running
+        }
     }
 }
 
@@ -85,12 +87,14 @@ fn build_status(pod: &Pod, phase: PodPhase, now_us: u64) -> PodStatus {
     let previous_start = pod.status.as_ref().and_then(|status| status.start_time);
     let now = timestamp(now_us);
     let started = previous_start.or(now);
+    let is_hibernated = RunState::of(&spec) == Ok(RunState::Hibernated);
     let (state, reason) = match phase {
+        PodPhase::Running if is_hibernated => (SandboxState::Hibernated, ""),
         PodPhase::Running => (SandboxState::Running, ""),
         PodPhase::Pending => (SandboxState::Exited, "Stopped"),
         _ => (SandboxState::Exited, ""),
     };
-    let is_ready = phase == PodPhase::Running;
+    let is_ready = state == SandboxState::Running;
     let condition = |name: &str, is_true: bool| Condition {
         r#type: name.to_owned(),
         status: if is_true { "True" } else { "False" }.to_owned(),

@@ -230,6 +230,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.runState", Class::Harmless),
     ("spec.expiry", Class::Harmless),
     ("spec.idle", Class::Harmless),
+    ("spec.hibernation", Class::Harmless),
     ("spec.recovery", Class::Harmless),
     ("spec.hostname", Class::Harmless),
     ("spec.subdomain", Class::Harmless),

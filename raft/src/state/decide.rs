@@ -12,6 +12,8 @@ mod delete;
 mod failure;
 mod fields;
 mod forks;
+mod hibernation;
+mod moves;
 mod pools;
 mod qos;
 mod replace;
@@ -439,6 +441,11 @@ impl<'a> OperationContext<'a> {
     /// The verdict for a write that changes nothing: it returns the stored object.
     fn unchanged(stored: &Arc<Record>) -> Verdict {
         Verdict::NoChange(Outcome::Written { record: stored.clone(), revision: stored.revision })
+    }
+
+    /// Whether the operation comes from one of the leader's own loops.
+    fn is_from_leader(&self) -> bool {
+        self.leader_term.is_some() && self.caller_is_in(super::rbac::SERVERS_GROUP)
     }
 
     fn caller_is_in(&self, group: &str) -> bool {

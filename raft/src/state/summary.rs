@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{
+    hibernation,
     ids::{NodeName, Uid},
     intent::{NetworkMode, PodPhase, Reason},
     kind::Kind,
@@ -75,6 +76,8 @@ pub struct PodSummary {
     pub has_network_groups: bool,
     /// Whether it has an expiry or a recovery policy.
     pub has_lifetime: bool,
+    /// Whether it is hibernated or moving, asks to be, or was created from a StorageSnapshot.
+    pub uses_hibernation: bool,
     /// Whether it runs as the service account `default`.
     pub uses_default_account: bool,
     /// Whether one of its images is a PodSnapshot.
@@ -152,6 +155,7 @@ impl PodSummary {
                 .is_some_and(|network| network.mode == NetworkMode::Nat.as_str()),
             has_network_groups: network.is_some_and(|network| !network.groups.is_empty()),
             has_lifetime: spec.is_some_and(|spec| spec.expiry.is_some() || spec.recovery.is_some()),
+            uses_hibernation: uses_hibernation(pod),
             uses_default_account: spec
                 .is_some_and(|spec| spec.service_account_name == DEFAULT_SERVICE_ACCOUNT),
             uses_snapshot: spec.is_some_and(|spec| snapshots::used_by(spec).next().is_some()),
@@ -293,6 +297,15 @@ fn is_unreported_or_succeeded(container: &ContainerStatus) -> bool {
         state.waiting.is_none()
             && state.terminated.as_ref().is_none_or(|ended| ended.exit_code == 0)
     })
+}
+
+fn uses_hibernation(pod: &Pod) -> bool {
+    let idle = pod.spec.as_ref().and_then(|spec| spec.idle.as_ref());
+    hibernation::is_requested(pod)
+        || idle.is_some_and(|idle| idle.hibernate_after_seconds > 0)
+        || hibernation::active_move(pod).is_some()
+        || hibernation::restored_from(pod).is_some()
+        || hibernation::annotation(pod, hibernation::MOVE_REQUEST).is_some()
 }
 
 fn needs_only_resources(pod: &Pod, spec: &PodSpec) -> bool {

@@ -11,6 +11,7 @@ use super::{AdmissionContext, checks::Report};
 const SERVER_SOURCES: &[&str] = &[
     "autoscaler",
     "bootstrap",
+    "claim-snapshots",
     "cron-jobs",
     "daemon-sets",
     "default-accounts",
@@ -28,6 +29,7 @@ const SERVER_SOURCES: &[&str] = &[
     "lifetimes",
     "lost-pods",
     "membership",
+    "moves",
     "namespaces",
     "network-policies",
     "node-health",
@@ -39,6 +41,7 @@ const SERVER_SOURCES: &[&str] = &[
     "scheduler",
     "services",
     "stateful-sets",
+    "storage-snapshots",
     "volume-claims",
 ];
 

@@ -2,6 +2,7 @@
 //! leader's clock.
 
 use boss_proto::{
+    hibernation::Location,
     intent::RunState,
     key::Key,
     lifetime::{
@@ -121,7 +122,7 @@ fn check_reset(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
     }
 }
 
-/// Validates `expiry`, `idle` and `recovery` in a pod or a template.
+/// Validates `expiry`, `idle`, `hibernation` and `recovery` in a pod or a template.
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     if let Some(expiry) = &spec.expiry {
         check_expiry("spec.expiry", expiry, report);
@@ -131,6 +132,9 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
             report.add("spec.idle.afterSeconds", "is 0", "use 1 or more, or remove spec.idle");
         }
         report.check_value::<MilliCpu>("spec.idle.cpu", &idle.cpu);
+    }
+    if let Some(policy) = &spec.hibernation {
+        report.check_value::<Location>("spec.hibernation.location", &policy.location);
     }
     if let Some(recovery) = &spec.recovery {
         report.check_value::<RecoveryPolicy>("spec.recovery.policy", &recovery.policy);

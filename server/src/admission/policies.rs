@@ -307,19 +307,22 @@ fn is_spec_unchanged(old: Option<&Object>, pod: &Pod) -> bool {
     };
     let run_state = match RunState::of(new) {
         Ok(RunState::Stopped) => old.run_state.clone(),
-        // Suspending and resuming start nothing.
-        Ok(RunState::Running | RunState::Suspended)
+        // Suspending, hibernating and resuming start nothing.
+        Ok(RunState::Running | RunState::Suspended | RunState::Hibernated)
             if RunState::of(old) != Ok(RunState::Stopped) =>
         {
             old.run_state.clone()
         }
-        Ok(RunState::Running | RunState::Suspended) | Err(_) => new.run_state.clone(),
+        Ok(RunState::Running | RunState::Suspended | RunState::Hibernated) | Err(_) => {
+            new.run_state.clone()
+        }
     };
     *old == PodSpec {
         run_state,
         active_deadline_seconds: old.active_deadline_seconds,
         expiry: old.expiry.clone(),
         idle: old.idle.clone(),
+        hibernation: old.hibernation.clone(),
         ..new.clone()
     }
 }

@@ -4,6 +4,8 @@
 
 use boss_proto::{
     features::{self, Feature, Needed},
+    hibernation,
+    intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
     v1::{Pod, Provider},
@@ -35,6 +37,43 @@ impl AdmissionContext<'_> {
                 report.add(field, problem, "upgrade the node's agent, or delete the pod");
             }
         }
+    }
+
+    /// Rejects the hibernation of a pod that has no processes, or whose memory cannot be saved.
+    pub(super) fn check_hibernation(
+        &self,
+        stored: Option<&Record>,
+        pod: &Pod,
+        report: &mut Report,
+    ) {
+        let old = stored.and_then(Record::pod);
+        if !hibernation::is_requested(pod) || old.is_some_and(hibernation::is_requested) {
+            return;
+        }
+        // A pod that was woken from the bucket and found no node may stay there.
+        let is_in_bucket =
+            hibernation::is_in_bucket(pod) && old.and_then(hibernation::restored_from).is_some();
+        let is_running = old.is_some_and(|old| {
+            PodPhase::of(old) == PodPhase::Running
+                && hibernation::run_state(old) != Some(RunState::Stopped)
+        });
+        let provider = stored.and_then(|stored| self.provider_of(stored));
+        let (problem, hint) = if is_in_bucket {
+            return;
+        } else if !is_running {
+            ("the pod is not running".to_owned(), "hibernate it once it runs")
+        } else if let Some(obstacle) = pod.spec.as_ref().and_then(hibernation::obstacle) {
+            (obstacle.to_owned(), "suspend or stop it instead")
+        } else if !provider.is_some_and(|provider| Feature::Hibernate.is_offered_by(provider)) {
+            let name = provider.map_or("", |provider| &provider.name);
+            (
+                format!("provider {name} of the pod's node lacks the feature hibernate"),
+                "run bossctl doctor on that node, or suspend the pod instead",
+            )
+        } else {
+            return;
+        };
+        report.add("spec.runState", format!("cannot be Hibernated: {problem}"), hint);
     }
 
     pub(super) fn provider_of(&self, pod: &Record) -> Option<&Provider> {

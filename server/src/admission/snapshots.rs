@@ -4,6 +4,8 @@
 
 use boss_proto::{
     features::Feature,
+    hibernation,
+    intent::SandboxClass,
     key::Key,
     kind::Kind,
     object::Resource,
@@ -11,7 +13,10 @@ use boss_proto::{
     snapshots::{self, REPLICAS_MAX},
     v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec},
 };
-use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_raft::{
+    ApplyVersion,
+    state::{Record, rbac::Attributes},
+};
 
 use super::{AdmissionContext, Refusal, Report, check_exec};
 
@@ -40,6 +45,11 @@ impl AdmissionContext<'_> {
         let spec = snapshot.spec.get_or_insert_default();
         if spec.replicas.is_some_and(|count| !(1..=REPLICAS_MAX).contains(&count)) {
             report.add("spec.replicas", "is out of range", format!("use 1 to {REPLICAS_MAX}"));
+        }
+        if !spec.location.is_empty()
+            && spec.location.parse::<boss_proto::storage_snapshots::Location>().is_err()
+        {
+            report.add("spec.location", "is not a snapshot location", "use Peers or Bucket");
         }
         match old.and_then(|old| old.spec.as_ref()) {
             Some(stored) => keep_source(stored, spec, report),
@@ -72,6 +82,13 @@ impl AdmissionContext<'_> {
                 format!("{key} runs on provider {provider}, which does not support snapshots");
             report.add("spec.podName", problem, "use `bossctl cp`, or another sandbox class");
         }
+        if spec.memory && source.pod().is_some_and(hibernation::is_requested) {
+            report.add("spec.podName", format!("{key} is hibernated"), "resume it first");
+        }
+        if let Some(obstacle) = self.memory_obstacle(source).filter(|_| spec.memory) {
+            let problem = format!("the memory of {key} cannot be saved: {obstacle}");
+            report.add("spec.memory", problem, "take a snapshot without memory");
+        }
         let pod = references::spec_of(&source.object);
         let mut names =
             pod.iter().flat_map(|pod| &pod.containers).map(|container| container.name.as_str());
@@ -83,6 +100,23 @@ impl AdmissionContext<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Explains why a snapshot of the pod cannot include its memory. An older agent would ignore the
+    /// request, and save only the files.
+    fn memory_obstacle(&self, source: &Record) -> Option<String> {
+        let spec = source.pod()?.spec.as_ref()?;
+        if matches!(SandboxClass::resolve(spec), Ok(SandboxClass::Microvm | SandboxClass::Vm)) {
+            return None;
+        }
+        match self.provider_of(source) {
+            None => Some("it is not running".to_owned()),
+            Some(provider) if !Feature::MemorySnapshots.is_offered_by(provider) => Some(format!(
+                "provider {} lacks the feature snapshots.memory (see bossctl doctor on its node)",
+                provider.name
+            )),
+            Some(_) => hibernation::obstacle(spec).map(str::to_owned),
+        }
     }
 
     /// Returns the pod's provider if its node reports that it lacks snapshots. An unhealthy
@@ -179,6 +213,11 @@ fn keep_source(stored: &PodSnapshotSpec, spec: &mut PodSnapshotSpec, report: &mu
             report.add(field, "cannot change", "create another snapshot");
         }
     }
+    // Older clients drop the field.
+    if spec.memory && !stored.memory {
+        report.add("spec.memory", "cannot change", "create another snapshot");
+    }
+    spec.memory = stored.memory;
 }
 
 /// Returns the snapshots on which the author of a pod or template needs `get`; none if the

@@ -6,14 +6,16 @@ use boss_base::tls::PeerInfo;
 use boss_gateway::compat::AccessTokens;
 use boss_proto::{
     ids::{NodeName, ServerId},
+    key::Key,
+    kind::Kind,
     peer::v1::{
         DescribeRequest, FindAccessTokenResponse, ForwardedOutcome, ForwardedOutcomes,
         ForwardedStream, ForwardedStreamWrites, ForwardedWrite, ForwardedWrites, HeartbeatBatch,
         HeartbeatConfirmation, LocateRequest, LocateResponse, ProveSealingKeyRequest,
         ProveSealingKeyResponse, RenewServerRequest, RenewServerResponse, SignNodeRequest,
         SignNodeResponse, SignServerRequest, SignServerResponse, SignUserRequest, SignUserResponse,
-        SignedLink, TakeSnapshotRequest, TakeSnapshotResponse, forward_server::Forward,
-        forwarded_stream, forwarded_stream_writes::Body,
+        SignedLink, TakeSnapshotRequest, TakeSnapshotResponse, WakePodRequest, WakePodResponse,
+        forward_server::Forward, forwarded_stream, forwarded_stream_writes::Body,
     },
     v1::{ServerStatus, StreamFrame, WriteStreamResponse, stream_frame},
 };
@@ -160,6 +162,17 @@ impl Forward for ForwardService {
         let node = NodeName::from(request.into_inner().node_name);
         let server = self.0.sessions.locate(&node)?;
         Ok(Response::new(LocateResponse { server_id: server.unwrap_or_default().0 }))
+    }
+
+    async fn wake_pod(
+        &self,
+        request: Request<WakePodRequest>,
+    ) -> Result<Response<WakePodResponse>, Status> {
+        calling_server(&request)?;
+        let WakePodRequest { namespace, name, sandbox_uid } = request.into_inner();
+        let key = Key::new(Kind::Pod, namespace, name);
+        let problem = self.0.sessions.wake_as_leader(&key, &sandbox_uid).await?;
+        Ok(Response::new(WakePodResponse { problem: problem.unwrap_or_default() }))
     }
 
     async fn open_stream(

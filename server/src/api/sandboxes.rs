@@ -3,6 +3,7 @@
 //! a call that is retried.
 
 mod fork;
+mod hibernation;
 mod network;
 mod restore;
 
@@ -39,7 +40,7 @@ use crate::{
 /// The longest wait for a snapshot or for a pod to stop. The SDKs wait longer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Serves forks, snapshot restores, network updates and egress logs.
+/// Serves forks, snapshot restores, hibernation, moves, network updates and egress logs.
 #[derive(Clone)]
 pub struct SandboxesService {
     raft: Handle,
@@ -111,6 +112,35 @@ impl Sandboxes for SandboxesService {
         Ok(with_warnings(response, &warnings))
     }
 
+    async fn hibernate(
+        &self,
+        request: Request<v1::HibernateRequest>,
+    ) -> Result<Response<v1::SandboxResponse>, Status> {
+        let hibernate = request.get_ref();
+        let call =
+            self.begin(&request, hibernate.sandbox.as_ref(), hibernate.request_id.as_ref()).await?;
+        Ok(Response::new(Box::pin(call.hibernate(hibernate)).await?))
+    }
+
+    async fn wake(
+        &self,
+        request: Request<v1::WakeRequest>,
+    ) -> Result<Response<v1::SandboxResponse>, Status> {
+        let wake = request.get_ref();
+        let call = self.begin(&request, wake.sandbox.as_ref(), wake.request_id.as_ref()).await?;
+        Ok(Response::new(Box::pin(call.wake(wake)).await?))
+    }
+
+    async fn r#move(
+        &self,
+        request: Request<v1::MoveRequest>,
+    ) -> Result<Response<v1::SandboxResponse>, Status> {
+        let message = request.get_ref();
+        let call =
+            self.begin(&request, message.sandbox.as_ref(), message.request_id.as_ref()).await?;
+        Ok(Response::new(Box::pin(call.move_pod(message)).await?))
+    }
+
     async fn update_network(
         &self,
         request: Request<v1::UpdateNetworkRequest>,
@@ -148,6 +178,15 @@ impl SandboxCall<'_> {
             .filter(|pod| self.uid.is_empty() || lifetime::has_uid(pod, &self.uid))
             .cloned()
             .ok_or_else(|| self.not_found())
+    }
+
+    /// Fails unless all servers support hibernation. Unlike admission's refusal, the error is not
+    /// retried, so that callers can fall back at once.
+    fn check_hibernation_support(&self, field: &str) -> Result<(), Error> {
+        if self.view().apply_version() >= boss_raft::ApplyVersion::WITH_HIBERNATION {
+            return Ok(());
+        }
+        Err(Error::invalid(field, "needs apply version 13", "upgrade every server"))
     }
 
     fn not_found(&self) -> Error {

@@ -9,7 +9,7 @@ use boss_proto::{
         Admitted, Bind, Caller, Create, Delete, Operation, Txn, Update, UpdateStatus,
         operation::Action,
     },
-    v1::{Object, Preconditions, Propagation, object::Body},
+    v1::{Object, PodStatus, Preconditions, Propagation, object::Body},
 };
 use boss_raft::{
     Handle, WatchError, WatchFilter, Watcher,
@@ -77,6 +77,19 @@ impl Write {
             && let Some(Body::Pod(pod)) = &mut object.body
         {
             uid.clone_into(&mut pod.status.get_or_insert_default().sandbox_uid);
+        }
+        self
+    }
+
+    /// Sets the run state of the pod that the write creates, and the status fields with which it
+    /// continues another pod. Admission allows neither, so this must come after it.
+    #[must_use]
+    pub(crate) fn with_state(mut self, run_state: &str, status: PodStatus) -> Self {
+        if let Some(Action::Create(Create { object: Some(object) })) = &mut self.action
+            && let Some(Body::Pod(pod)) = &mut object.body
+        {
+            run_state.clone_into(&mut pod.spec.get_or_insert_default().run_state);
+            pod.status = Some(status);
         }
         self
     }

@@ -1,6 +1,7 @@
 //! The controllers for workloads and their pods.
 
 pub(crate) mod autoscaler;
+pub(crate) mod claim_snapshots;
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
 pub(crate) mod default_accounts;
@@ -15,6 +16,7 @@ pub(crate) mod ingresses;
 pub(crate) mod job;
 pub(crate) mod lifetimes;
 pub(crate) mod lost_pods;
+pub(crate) mod moves;
 pub(crate) mod network_policies;
 pub(crate) mod pod_snapshots;
 pub(crate) mod pool_images;
@@ -24,6 +26,7 @@ pub(crate) mod sandbox_pool;
 pub(crate) mod scheduling;
 pub(crate) mod service;
 pub(crate) mod stateful_set;
+pub(crate) mod storage_snapshots;
 pub(crate) mod volume_claims;
 pub(crate) mod warm_images;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use boss_base::clock::Clock;
 use boss_gateway::proxy::{Endpoint, Failure, Protocol, ingress::Backend, sandbox::Request};
 use boss_proto::{
+    hibernation::Availability,
     intent::{NetworkMode, PodPhase, RunState, SandboxClass},
     key::Key,
     kind::Kind,
@@ -60,6 +61,9 @@ fn pod_endpoint(
         && !endpoints::declares_port(spec, port)
     {
         return Err(Failure::PortClosed);
+    }
+    if Availability::of(pod) != Availability::Available {
+        return Err(Failure::NotReady);
     }
     check_runnable(record)?;
     if spec.node_name.is_empty() || !is_ready(pod) {

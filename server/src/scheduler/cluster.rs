@@ -46,7 +46,7 @@ pub struct Cluster {
     pods: HashMap<Key, AssignedPod>,
     images: Images,
     pulls: Pulls,
-    claims: Claims,
+    pub(super) claims: Claims,
     pub(super) affinity: AffinityIndex,
     /// Invalidated for a node whenever it or its usage changes.
     pub(super) rankings: Rankings,
@@ -55,7 +55,7 @@ pub struct Cluster {
     cursor: Option<NodeName>,
     /// The number of bound or assumed pods at each priority.
     priorities: BTreeMap<i32, usize>,
-    /// Pods that wait for a preemption or a restore. Their resources are withheld from pods of equal
+    /// Pods that wait for a preemption, a restore or a move. Their resources are withheld from pods of equal
     /// or lower priority.
     reserved: BTreeMap<Key, Reservation>,
     /// Preemption victims whose deletion has been requested, but whose events may not have arrived
@@ -435,9 +435,10 @@ impl Cluster {
         self.preempted.insert(key);
     }
 
-    /// Clears the preemption mark, because the deletion has failed or finished.
-    pub(super) fn unmark_preempted(&mut self, key: &Key) {
-        self.preempted.remove(key);
+    /// Clears the preemption mark, because the deletion or hibernation has failed or finished.
+    /// Returns whether the pod had it.
+    pub(super) fn unmark_preempted(&mut self, key: &Key) -> bool {
+        self.preempted.remove(key)
     }
 
     /// Whether the pod is terminating or has been preempted.

@@ -5,6 +5,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{
+    hibernation,
     ids::NodeName,
     key::Key,
     kind::Kind,
@@ -20,7 +21,9 @@ use boss_raft::state::{
 use super::{
     Cluster, NoFit, Placement, Preemption,
     cluster::priority_of,
-    find_placement, place, place_on,
+    find_placement,
+    moves::{self, Checkpoint},
+    place, place_on,
     preempt::preempt,
     pressures,
     queue::{Queue, QueuedPod, Signature},
@@ -179,6 +182,10 @@ impl SchedulerState {
                 Some(preemption) => {
                     (format!("{message}; {preemption}"), signature().for_single_pod(pod))
                 }
+                // Other pods of this shape need no particular provider.
+                None if Checkpoint::of(&self.cluster, pod).is_some() => {
+                    (message, signature().for_single_pod(pod))
+                }
                 None if is_blocked_by_anti_affinity(&no_fit) => {
                     (message, signature().labelled(pod))
                 }
@@ -234,6 +241,15 @@ impl SchedulerState {
         let placement = find_placement(&mut self.cluster, pod)?;
         self.cluster.assume(pod.clone(), &placement);
         Some(placement)
+    }
+
+    /// Chooses the target of a pod's move, and reserves the pod's resources there.
+    pub fn place_move(&mut self, pod: &Arc<Record>) -> Result<NodeName, String> {
+        let node = moves::choose_target(&mut self.cluster, pod)?;
+        if !pod.pod().is_some_and(moves::stays_hibernated) {
+            self.cluster.reserve(pod.clone(), node.clone(), String::new());
+        }
+        Ok(node)
     }
 
     /// Records that the pod was bound as planned.
@@ -357,6 +373,12 @@ impl SchedulerState {
         if let Some(node) = freed {
             self.wake_for(&node);
         }
+        if has_hibernation_ended(event)
+            && self.cluster.unmark_preempted(key)
+            && let Some(node) = event.record.bound_to()
+        {
+            self.wake_for(&node);
+        }
     }
 
     /// Wakes the pods that now fit on this node, and those that may fit after preempting
@@ -389,7 +411,7 @@ impl SchedulerState {
         let key = &record.key;
         let is_pending = record.is_pod_matching(|pod| {
             pod.node.is_none() && !pod.is_terminating && !pod.phase.is_terminal()
-        });
+        }) && !is_hibernation_requested(record);
         self.postponed.remove(key);
         let mut freed = None;
         if !is_pending {
@@ -402,7 +424,7 @@ impl SchedulerState {
             // The pod is assumed, so this event predates its binding, whose event will follow.
             return None;
         }
-        if let Some(node) = node_of_restore(record) {
+        if let Some(node) = node_of_restore(record).or_else(|| moves::reserved_target(record)) {
             self.cluster.reserve(record.clone(), node, String::new());
         }
         freed
@@ -413,6 +435,18 @@ impl SchedulerState {
         self.cluster.remove_pod(&pod.key);
         self.queue.push(pod.clone());
     }
+}
+
+fn is_hibernation_requested(record: &Record) -> bool {
+    record.is_pod_matching(|pod| pod.uses_hibernation)
+        && record.inspect_pod(|pod| Some(hibernation::is_requested(pod))) == Some(true)
+}
+
+/// Whether a pod that was to hibernate has done so, or runs again.
+fn has_hibernation_ended(event: &Event) -> bool {
+    event.previous.as_deref().is_some_and(is_hibernation_requested)
+        && (!is_hibernation_requested(&event.record)
+            || event.record.inspect_pod(|pod| Some(is_halted(pod))) == Some(true))
 }
 
 /// Whether another pod's anti-affinity keeps the pod off some node.

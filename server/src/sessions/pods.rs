@@ -44,6 +44,7 @@ use super::{
     exec_session::ExecSession,
     streams::StreamHolder,
     tunnels::Dial,
+    waking::{self, IfHibernated},
 };
 use crate::{
     admission::{ExecUser, authorize},
@@ -98,7 +99,7 @@ impl Pods for PodsService {
         &self,
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let Caller { identity, pod_uid } = Caller::from_request(&request)?;
+        let Caller { identity, pod_uid, .. } = Caller::from_request(&request)?;
         let mut message = request.into_inner();
         // Use a linearizable view: a log must not be served under a revoked permission, nor for an
         // earlier pod of the same name.
@@ -243,7 +244,10 @@ impl Pods for PodsService {
         Subject::set(&request, |_| format!("{pod} port {}", start.port));
         // All containers share the pod's network, so any container will do.
         let mut container = String::new();
-        let recent = self.reads.recent_view();
+        let recent = self
+            .reads
+            .recent_view()
+            .filter(|view| waking::unavailable_sandbox(view, &pod).is_none());
         let early_access = recent.and_then(|view| {
             Self::authorize_pod_at(&view, caller.clone(), &pod, &mut container, EXEC).ok()
         });
@@ -318,12 +322,17 @@ struct Caller {
     identity: Arc<Identity>,
     /// If `None`, any pod with the requested name is accepted.
     pod_uid: Option<Vec<u8>>,
+    if_hibernated: IfHibernated,
 }
 
 impl Caller {
     fn from_request<T>(request: &Request<T>) -> Result<Self, Error> {
         let pod_uid = request.metadata().get(POD_UID_HEADER).map(|uid| uid.as_bytes().to_vec());
-        Ok(Self { identity: Identity::from_request(request)?, pod_uid })
+        Ok(Self {
+            identity: Identity::from_request(request)?,
+            pod_uid,
+            if_hibernated: IfHibernated::Wake,
+        })
     }
 }
 
@@ -366,7 +375,8 @@ impl PodsService {
         Ok(self.reads.at(Consistency::Linearizable).await?)
     }
 
-    /// Authorizes the caller to act in the pod's sandbox, and fills in the default container name.
+    /// Authorizes the caller to act in the pod's sandbox, wakes the pod if it is hibernated, and fills
+    /// in the default container name.
     async fn authorize_pod(
         &self,
         caller: Caller,
@@ -374,8 +384,23 @@ impl PodsService {
         container: &mut String,
         requirement: PodRequirement,
     ) -> Result<AuthorizedPod, Error> {
-        let authorized =
-            Self::authorize_pod_at(&self.view().await?, caller, key, container, requirement)?;
+        let mut view = self.view().await?;
+        if let Some(sandbox_uid) = waking::unavailable_sandbox(&view, key) {
+            let operation = PodOperation::Interact {
+                subresource: requirement.subresource,
+                pod: view.get(key).cloned(),
+            };
+            PodAccess::new(Arc::clone(&caller.identity), key.clone(), operation).check(&view)?;
+            get_pod(&view, key, caller.pod_uid.as_deref())?;
+            drop(view);
+            tokio::select! {
+                result = self.sessions.await_available(key, &sandbox_uid, caller.if_hibernated) => result?,
+                error = self.reads.lost_contact() => return Err(error.into()),
+            }
+            view = self.view().await?;
+        }
+        let authorized = Self::authorize_pod_at(&view, caller, key, container, requirement)?;
+        drop(view);
         let enforced =
             self.sessions.await_network_policies(key, &authorized.holder.caller_uid).await;
         enforced.map_err(|error| {
@@ -389,7 +414,7 @@ impl PodsService {
 
     fn authorize_pod_at(
         view: &View,
-        Caller { identity, pod_uid }: Caller,
+        Caller { identity, pod_uid, .. }: Caller,
         key: &Key,
         container: &mut String,
         PodRequirement { subresource, must_be_active }: PodRequirement,

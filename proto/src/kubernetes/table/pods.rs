@@ -56,6 +56,7 @@ fn spec() -> Vec<Row> {
             .own(&[
                 "artifact",
                 "expiry",
+                "hibernation",
                 "idle",
                 "candidateClasses",
                 "execEnv",
@@ -204,8 +205,10 @@ fn status() -> Vec<Row> {
                 "filesResetAt",
                 "imagesReadyAt",
                 "infrastructureFailure",
+                "lastMove",
                 "networkReadyAt",
                 "provider",
+                "restoredFrom",
                 "runtimeReadyAt",
                 "sandboxId",
                 "sandboxState",

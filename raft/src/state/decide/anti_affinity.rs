@@ -82,7 +82,9 @@ impl<'a> Placement<'a> {
             let namespace = self.registry.get(&Key::cluster(Kind::Namespace, name))?;
             Some(&namespace.metadata().labels)
         };
-        matches_pod(term, &owner.key.namespace, other.into(), &labels_of)
+        // The successor of a moving pod replaces it. Any other pod is unbound or has terminated when it
+        // is checked, so this needs no version check.
+        owner.key != other.key && matches_pod(term, &owner.key.namespace, other.into(), &labels_of)
     }
 
     /// Whether the other pod is bound, has not terminated, and is in the same domain of this

@@ -58,7 +58,7 @@ fn check_pod<'r>(stored: &'r Record, bind: &Bind) -> DecideResult<&'r PodSpec> {
 }
 
 /// Returns the provider that the scheduler chose, after checking that it can run the pod.
-fn check_fit<'n>(
+pub(super) fn check_fit<'n>(
     context: &OperationContext<'_>,
     spec: &PodSpec,
     node: &'n Node,
@@ -82,7 +82,7 @@ fn check_fit<'n>(
     }
 }
 
-fn write_binding(
+pub(super) fn write_binding(
     context: &OperationContext<'_>,
     bind: &Bind,
     spec: &PodSpec,

@@ -70,8 +70,10 @@ fn set_initial_status(context: &OperationContext<'_>, object: &mut v1::Object) -
             // Admission clears the sandbox id, so only the leader can have set it.
             let has_ids = context.registry.apply_version() >= SANDBOX_API;
             let proposed = pod.status.take().filter(|_| has_ids);
-            let sandbox_uid = proposed.map(|status| status.sandbox_uid).unwrap_or_default();
+            let mut proposed = proposed.unwrap_or_default();
+            let sandbox_uid = std::mem::take(&mut proposed.sandbox_uid);
             pod.status = Some(PodStatus { phase, sandbox_uid, ..PodStatus::default() });
+            super::hibernation::set_initial_status(context, pod, proposed);
         }
         Some(Body::Node(node)) => {
             if let Some(status) = node.status.as_mut().filter(|_| !trusted) {

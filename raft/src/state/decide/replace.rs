@@ -1,8 +1,10 @@
 //! Recreates a pod under the same name. One operation removes the old pod and creates the new one,
 //! so that a crash or rejection in between cannot lose both.
 
+use boss_proto::{hibernation, snapshots::RESTORING};
+
 use super::{
-    DecideResult, OperationContext, Verdict, invalid,
+    DecideResult, OperationContext, Verdict, invalid, moves,
     txn::{Plan, Step},
 };
 use crate::state::{rbac::SERVERS_GROUP, record::Record, version::POD_LIFETIMES};
@@ -22,20 +24,29 @@ pub(super) fn is_requested(context: &OperationContext<'_>, stored: &Record) -> b
         && !stored.is_terminating()
 }
 
-/// Prepends the removal of the stored pod to the verdict of a create. Each step gets its own
-/// revision, as watchers expect for one key.
+/// Prepends the removal of the stored pod to the verdict of a create. The removal gets its
+/// own revision, as watchers expect for one key.
 pub(super) fn decide(
     context: &OperationContext<'_>,
     stored: &Record,
     created: Verdict,
 ) -> DecideResult<Verdict> {
     let Verdict::Put(new, put_kind) = created else { return Ok(created) };
-    let old = context.next_record(stored.object.clone())?;
-    let mut object = new.object.clone();
-    if let Some(metadata) = object.metadata_mut() {
-        metadata.resource_version = old.revision.next().0;
+    let mut old = stored.object.clone();
+    let is_restored = new.pod().and_then(hibernation::restored_from).is_some();
+    if let Some(metadata) = old.metadata_mut().filter(|_| is_restored) {
+        // This tells watchers that the sandbox goes on in the next pod.
+        metadata.annotations.insert(RESTORING.to_owned(), metadata.uid.clone());
     }
-    let new = Record::new(object).ok_or_else(|| invalid("object", "is empty", ""))?;
-    let steps = vec![Step::Remove(old), Step::Put(new, put_kind)];
+    let old = context.next_record(old)?;
+    let revision = old.revision.next();
+    let mut steps = vec![Step::Remove(old)];
+    for mut object in moves::decide(context, stored, &new)? {
+        if let Some(metadata) = object.metadata_mut() {
+            metadata.resource_version = revision.0;
+        }
+        let record = Record::new(object).ok_or_else(|| invalid("object", "is empty", ""))?;
+        steps.push(Step::Put(record, put_kind));
+    }
     Ok(Verdict::Txn(Plan { succeeded: true, steps, key: context.key.clone() }))
 }

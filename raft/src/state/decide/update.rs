@@ -11,8 +11,8 @@ use boss_proto::{
 };
 
 use super::{
-    DecideResult, OperationContext, PutKind, Verdict, custom, delete, failure, fields, invalid,
-    qos, restart, uid_mismatch,
+    DecideResult, OperationContext, PutKind, Verdict, custom, delete, failure, fields, hibernation,
+    invalid, qos, restart, uid_mismatch,
 };
 use crate::state::{
     annotations,
@@ -42,6 +42,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     let keeps_generation = custom::keeps_generation(context.operation, &object);
     preserve_owned_fields(stored, &mut object);
     super::restore::mark(context.registry, stored, &mut object);
+    let has_move_changed = hibernation::record_update(context, stored, update, &mut object);
     if context.registry.apply_version() >= STOP_GRACE && !stored.is_terminating() {
         set_grace(&mut object, grace);
     }
@@ -61,7 +62,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
         check_ephemeral_containers(stored, &object)?;
     }
     let same_spec = fields::same_spec(&mut object, &stored.object);
-    if same_spec && object.metadata() == Some(stored.metadata()) {
+    if same_spec && !has_move_changed && object.metadata() == Some(stored.metadata()) {
         return Ok(OperationContext::unchanged(stored));
     }
     if !same_spec
@@ -108,6 +109,7 @@ pub(super) fn decide_status(
         preserve_leader_owned_status(stored, &mut object);
     }
     preserve_sandbox_uid(stored, &mut object);
+    hibernation::preserve_status(stored, &mut object);
     custom::copy_admitted_fields(desired, &mut object);
     qos::set_class(context.registry, &mut object);
     failure::derive(context.registry, &mut object);
@@ -201,7 +203,7 @@ fn check_capacity(
     };
     let Some(spec) = &updated.spec else { return Ok(()) };
     match RunState::of(spec) {
-        Ok(RunState::Stopped) => return Ok(()),
+        Ok(RunState::Stopped | RunState::Hibernated) => return Ok(()),
         Ok(RunState::Running | RunState::Suspended) | Err(_) => {}
     }
     let node = context.registry.get(&Key::cluster(Kind::Node, name.as_str()));
@@ -219,8 +221,11 @@ fn check_capacity(
     feasible::check_capacity(spec, node, &used, provider).map_err(|rejected| {
         let reason = feasible::explain(&rejected);
         let problem = format!("cannot be Running now: node {name} has too little room ({reason})");
-        let hint =
-            "suspend, stop or delete other pods there, or delete this one and create it again";
+        let hint = if boss_proto::hibernation::is_requested(pod) {
+            "use bossctl resume, which wakes it on another node"
+        } else {
+            "suspend, stop or delete other pods there, or delete this one and create it again"
+        };
         invalid("spec.runState", &problem, hint)
     })
 }

@@ -3,6 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_proto::{
+    hibernation,
     intent::{PodPhase, RunState},
     lifetime::{self, Suspension},
     quantity::{BitsPerSecond, Bytes, Devices, MilliCpu},
@@ -228,14 +229,15 @@ fn awaits_first_start(pod: &Pod) -> bool {
         && pod.status.as_ref().is_none_or(|status| status.attempt == 0)
 }
 
-/// Whether the pod is stopped and holds only its storage. A pod that is still stopping counts as
-/// running.
+/// Whether the pod is stopped or hibernated, and holds only its storage. A pod that still has
+/// processes counts as running.
 #[must_use]
 pub fn is_halted(pod: &Pod) -> bool {
     match pod.spec.as_ref().map(RunState::of) {
         Some(Ok(RunState::Stopped)) => {
             PodPhase::of(pod) != PodPhase::Running && !awaits_first_start(pod)
         }
+        Some(Ok(RunState::Hibernated)) => hibernation::frees_resources(pod),
         // In an unknown run state the pod keeps all its resources.
         Some(Ok(RunState::Running | RunState::Suspended) | Err(_)) | None => false,
     }

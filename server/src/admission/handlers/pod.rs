@@ -27,6 +27,8 @@ impl Handler for v1::Pod {
             // id after admission.
             if let Some(status) = &mut self.status {
                 status.sandbox_uid.clear();
+                status.restored_from.clear();
+                status.last_move = None;
             }
         } else {
             context.fill_runtime(key, old, self, &mut Report::default());
@@ -44,6 +46,7 @@ impl Handler for v1::Pod {
 
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         pod::check(request.old(), self, report);
+        request.context.check_hibernation(request.stored, self, report);
         if let (Some(stored), Some(old)) = (request.stored, request.old()) {
             pod::check_change(old, self, report);
             request.context.check_run_state(stored, self, report);

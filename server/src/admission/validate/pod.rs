@@ -198,7 +198,7 @@ fn check_stop_of_job_pod(stored: &Pod, new: &Pod, report: &mut Report) {
     let job = pod_restart::workload(stored).filter(|owner| owner.kind == Kind::Job.as_str());
     let is_stopping = match RunState::of(new_spec) {
         Ok(RunState::Stopped) => true,
-        Ok(RunState::Running | RunState::Suspended) | Err(_) => false,
+        Ok(RunState::Running | RunState::Suspended | RunState::Hibernated) | Err(_) => false,
     };
     if let Some(job) = job
         && is_stopping
@@ -240,6 +240,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         expiry: stored.expiry.clone(),
         idle: stored.idle.clone(),
         recovery: stored.recovery.clone(),
+        hibernation: stored.hibernation.clone(),
         containers: crate::admission::snapshots::before_restore(stored, new),
         ..new.clone()
     };

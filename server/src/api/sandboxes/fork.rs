@@ -15,7 +15,7 @@ use boss_proto::{
 };
 use boss_raft::{
     ApplyVersion,
-    state::{Digest, View},
+    state::{Digest, View, rbac::Attributes},
 };
 use futures_util::future::join_all;
 use prost::Message;
@@ -24,11 +24,12 @@ use tonic::Code;
 
 use super::{SandboxCall, WAIT_TIMEOUT, new_request_id, request_id_reused, uid_of};
 use crate::{
-    admission::Write,
+    admission::{Write, authorize},
     api::registry::unexpected_reply,
     derived_pod::{self, Derivation},
     error::{Error, status::to_refusal},
     reads::Consistency,
+    sessions::waking::{self, IfHibernated},
     writes::{IncomingWrite, Reply, ReplyWithWarnings},
 };
 
@@ -77,6 +78,9 @@ impl SandboxCall<'_> {
         if !(1..=FORKS_MAX).contains(&(request.count as usize)) {
             return Err(Error::invalid("count", format!("must be from 1 to {FORKS_MAX}"), ""));
         }
+        if request.memory {
+            self.check_hibernation_support("spec.memory")?;
+        }
         let names = ForkNames::new(self, request.count);
         let previous = self.previous_effect(&self.view())?;
         let result = match previous {
@@ -87,10 +91,13 @@ impl SandboxCall<'_> {
         if !result.as_ref().is_err_and(is_retryable) {
             Box::pin(self.release_snapshots(&names)).await;
         }
-        result
+        result.map(|(response, warnings)| {
+            (ForkResponse { memory: request.memory, ..response }, warnings)
+        })
     }
 
     async fn capture_and_commit(&self, request: &ForkRequest, names: &ForkNames) -> ForkResult {
+        self.wake_source().await?;
         let source = self.pod()?;
         let mut template = template(&source, request);
         check_size(&template, request.count as usize, self.view().apply_version())?;
@@ -99,7 +106,12 @@ impl SandboxCall<'_> {
         for (index, container) in spec.containers.iter_mut().enumerate() {
             let name = names.snapshot(index);
             container.image = snapshots::image(&name);
-            captures.push(Box::pin(self.capture(uid_of(&source), container.name.clone(), name)));
+            captures.push(Box::pin(self.capture(
+                uid_of(&source),
+                container.name.clone(),
+                name,
+                request.memory,
+            )));
         }
         let snapshots: Vec<_> = join_all(captures).await.into_iter().collect::<Result<_, _>>()?;
         for secret in &spec.image_pull_secrets {
@@ -130,6 +142,17 @@ impl SandboxCall<'_> {
         self.commit(forks).await
     }
 
+    /// A fork is a use of its source, whose node saves the memory only of a running pod.
+    async fn wake_source(&self) -> Result<(), Error> {
+        self.pod()?;
+        let Some(sandbox_uid) = waking::unavailable_sandbox(&self.view(), &self.key) else {
+            return Ok(());
+        };
+        let exec = Attributes::for_object("create", &self.key).with_subresource("exec");
+        authorize(&self.view(), &self.identity, &exec)?;
+        self.service.sessions.await_available(&self.key, &sandbox_uid, IfHibernated::Wake).await
+    }
+
     async fn commit(&self, forks: v1::CreateForks) -> ForkResult {
         let write = IncomingWrite::forks(forks, self.view().apply_version());
         let ReplyWithWarnings { reply, warnings } = Box::pin(self.submit(write)).await?;
@@ -141,7 +164,7 @@ impl SandboxCall<'_> {
             txn_result::Result::Written(written) => Pod::try_from_object(written.object?).ok(),
             _ => None,
         });
-        Ok((ForkResponse { pods: pods.collect(), revision: txn.revision }, warnings))
+        Ok((ForkResponse { pods: pods.collect(), revision: txn.revision, memory: false }, warnings))
     }
 
     /// Returns the pods that an earlier attempt created at `revision`.
@@ -160,7 +183,7 @@ impl SandboxCall<'_> {
             }
             Error::Precondition("the forks were created, and some were deleted since".to_owned())
         })?;
-        Ok((ForkResponse { pods, revision: revision.0 }, Vec::new()))
+        Ok((ForkResponse { pods, revision: revision.0, memory: false }, Vec::new()))
     }
 
     /// Creates the snapshot unless an earlier attempt has, and waits until pods can start from it.
@@ -169,6 +192,7 @@ impl SandboxCall<'_> {
         pod_uid: &str,
         container: String,
         name: String,
+        memory: bool,
     ) -> Result<OwnerReference, Error> {
         let key = self.key_of(Kind::PodSnapshot, &name);
         let metadata = Some(v1::ObjectMeta {
@@ -181,6 +205,7 @@ impl SandboxCall<'_> {
             pod_name: self.key.name.clone(),
             pod_uid: pod_uid.to_owned(),
             container,
+            memory,
             ttl_seconds: Some(SNAPSHOT_TTL_SECONDS),
             ..Default::default()
         });

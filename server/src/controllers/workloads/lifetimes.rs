@@ -18,7 +18,8 @@ use boss_proto::{
     lifetime::{self, ExpiryAction},
     object::Resource,
     snapshots::{self, Phase},
-    v1::{Pod, PodSnapshot},
+    storage_snapshots,
+    v1::{Pod, PodSnapshot, PodStatus},
 };
 use boss_raft::{
     WatchError, Watcher,
@@ -149,7 +150,22 @@ impl Lifetimes {
             PodAction::Recreate(plan::RESTORE) => self
                 .recreate_write(view, record, plan::RESTORE, now_ms)?
                 .with_sandbox_uid(lifetime::sandbox_uid(pod)),
-            PodAction::Recreate(cause) => self.recreate_write(view, record, cause, now_ms)?,
+            PodAction::Recreate(cause) => {
+                let snapshot = super::storage_snapshots::lookup::latest(view, record)
+                    .filter(|_| cause != plan::RESET);
+                match snapshot.and_then(|snapshot| snapshot.metadata.as_ref()) {
+                    Some(snapshot) => {
+                        let status = PodStatus {
+                            sandbox_uid: lifetime::sandbox_uid(pod).to_owned(),
+                            restored_from: snapshot.name.clone(),
+                            ..PodStatus::default()
+                        };
+                        self.recreate_write(view, record, plan::RECOVERY, now_ms)?
+                            .with_state("", status)
+                    }
+                    None => self.recreate_write(view, record, cause, now_ms)?,
+                }
+            }
         };
         self.schedule(record, now_ms + RETRY_MS);
         Some((pod_action, write))
@@ -197,10 +213,32 @@ impl Lifetimes {
             PodAction::Recreate(cause) => {
                 let view = self.leader.view();
                 let Some(new) = view.get(&record.key) else { return };
-                let message = format!(
-                    "{cause}: the pod replaces {}; processes and files outside persistent volumes were lost",
-                    record.uid()
-                );
+                let snapshot =
+                    new.pod().and_then(boss_proto::hibernation::restored_from).and_then(|name| {
+                        let snapshot = view.get(&Key::new(
+                            Kind::StorageSnapshot,
+                            &*record.key.namespace,
+                            name,
+                        ))?;
+                        Some((
+                            name,
+                            boss_proto::v1::StorageSnapshot::from_object(&snapshot.object)?,
+                        ))
+                    });
+                let loss = match snapshot {
+                    Some((name, snapshot)) => {
+                        let age_ms = self
+                            .clock
+                            .unix_millis()
+                            .saturating_sub(storage_snapshots::captured_at_ms(snapshot));
+                        format!(
+                            "its files come from StorageSnapshot {name}, and are {} s old; processes and later changes were lost",
+                            age_ms / 1_000
+                        )
+                    }
+                    None => "processes and files outside persistent volumes were lost".to_owned(),
+                };
+                let message = format!("{cause}: the pod replaces {}; {loss}", record.uid());
                 self.record_event(new, "Recreated", message, EventType::Warning);
             }
             PodAction::Warn(..) | PodAction::StopForReset => {}
@@ -294,7 +332,11 @@ impl Controller for Lifetimes {
 /// If `write` recreates the pod, returns the writes that add its successor as an owner of its
 /// dependents, such as its pull secret. They must come first, or the garbage collector could delete
 /// the dependents.
-fn transfer_dependents(view: &View, old: &Record, write: &Write) -> Vec<(Arc<Record>, Write)> {
+pub(super) fn transfer_dependents(
+    view: &View,
+    old: &Record,
+    write: &Write,
+) -> Vec<(Arc<Record>, Write)> {
     let Some(new_uid) = write.created_uid() else { return Vec::new() };
     let old_uid = old.uid();
     let dependents = view.owners().dependents(&old_uid).filter_map(|key| view.get(key));

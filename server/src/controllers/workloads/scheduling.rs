@@ -301,11 +301,23 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
     failpoints::reach("bind.proposed");
     let mut outcomes = outcomes?;
     let message = "preempted by a pod with a higher priority";
-    let mut victims = Vec::new();
-    for (_, preemption) in &plan.preempting {
-        victims.extend(preemption.victims.iter().map(|pod| (pod.clone(), message.to_owned())));
+    let mut deletions = Vec::new();
+    let mut hibernations = Vec::new();
+    let mut is_hibernated = Vec::new();
+    for victim in plan.preempting.iter().flat_map(|(_, preemption)| &preemption.victims) {
+        let hibernation = super::moves::hibernate_victim(&leader.view(), victim);
+        is_hibernated.push(hibernation.is_some());
+        match hibernation {
+            Some(write) => hibernations.push(write),
+            None => deletions.push((victim.clone(), message.to_owned())),
+        }
     }
-    outcomes.extend(disruption::delete(leader, &victims, "PreemptionByScheduler", now_ms).await?);
+    let mut hibernated = leader.write(hibernations).await?.into_iter();
+    let mut deleted =
+        disruption::delete(leader, &deletions, "PreemptionByScheduler", now_ms).await?.into_iter();
+    let outcome =
+        |is_hibernated: bool| if is_hibernated { hibernated.next() } else { deleted.next() };
+    outcomes.extend(is_hibernated.into_iter().filter_map(outcome));
     Ok(outcomes)
 }
 

@@ -100,11 +100,11 @@ impl Workload for Services {
     }
 }
 
-/// Whether an active pod can serve traffic, rather than being stopped or suspended.
+/// Whether an active pod can serve traffic, rather than being stopped, suspended or hibernated.
 pub(super) fn can_serve(pod: &Pod) -> bool {
     match pod.spec.as_ref().map(RunState::of) {
         Some(Ok(RunState::Running)) | None => !is_suspended_without_wake_up(pod),
-        Some(Ok(RunState::Stopped | RunState::Suspended) | Err(_)) => false,
+        Some(Ok(RunState::Stopped | RunState::Suspended | RunState::Hibernated) | Err(_)) => false,
     }
 }
 

@@ -14,9 +14,12 @@ use crate::derived_pod::{self, BOX_ID, Derivation, RESET_ID};
 /// How long before its expiry a pod gets a warning, or half of its lifetime if that is less.
 const WARNING_MS: u64 = 60_000;
 /// The cause recorded for a pod that is recreated on request.
-const RESET: &str = "Reset";
+pub(super) const RESET: &str = "Reset";
 /// The cause recorded for a pod that is restored from a snapshot.
 pub(super) const RESTORE: &str = "Restore";
+/// The cause recorded for a pod that is recreated after a failure with the files of a scheduled
+/// snapshot.
+pub(super) const RECOVERY: &str = "Recovery";
 
 /// An action on a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,9 +108,10 @@ fn recovery_action(
         | InfrastructureFailure::Evicted => true,
         InfrastructureFailure::OutOfMemory | InfrastructureFailure::Expired => false,
     })?;
-    // Do not recreate a stopped pod: its files become available again if its node recovers.
-    if recovery.policy.parse() != Ok(RecoveryPolicy::Recreate) || should_stop || !cannot_be_stopped
-    {
+    // Do not recreate a stopped or hibernated pod: its files become available again if its node recovers.
+    let is_at_rest =
+        should_stop || (RunState::of(spec) == Ok(RunState::Hibernated) && !phase.is_terminal());
+    if recovery.policy.parse() != Ok(RecoveryPolicy::Recreate) || is_at_rest || !cannot_be_stopped {
         return None;
     }
     let since_ms = *state.failed_since_ms.insert(since_ms.unwrap_or(now_ms));
@@ -120,7 +124,8 @@ fn recovery_action(
 pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
     let mut pod = derived_pod::derive(old, Derivation::Successor);
     let old_uid = old.metadata.as_ref().map(|metadata| metadata.uid.clone()).unwrap_or_default();
-    if cause != RESTORE {
+    let keeps_sandbox_id = [RESTORE, RECOVERY].contains(&cause);
+    if !keeps_sandbox_id {
         let id = old_uid.rsplit('-').next().unwrap_or_default();
         let metadata = pod.metadata.get_or_insert_default();
         metadata.annotations.insert(RESET_ID.to_owned(), id.to_owned());
@@ -138,7 +143,7 @@ pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
     new_annotations.insert(lifetime::RECREATED_FOR.to_owned(), cause.to_owned());
     // An E2B sandbox's id and public URLs consist of the pod's name, and must not lead to another
     // sandbox.
-    if cause != RESTORE && new_annotations.remove(boss_proto::annotations::E2B_SANDBOX).is_some() {
+    if !keeps_sandbox_id && new_annotations.remove(boss_proto::annotations::E2B_SANDBOX).is_some() {
         new_annotations.remove(boss_proto::annotations::PUBLIC_PORTS);
     }
     let spec = pod.spec.get_or_insert_default();

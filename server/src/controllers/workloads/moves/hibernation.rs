@@ -1,0 +1,152 @@
+//! Computes the next step for a pod that is not moving: hibernating it while it is idle, undoing a
+//! hibernation that has failed, and storing it in the bucket. Pure.
+
+use boss_proto::{
+    hibernation::{self, FAILURE, Location, MovePhase},
+    intent::{PodPhase, Reason, RunState},
+    kind::Kind,
+    lifetime::{self, Suspension},
+    object::Resource,
+    pod_restart,
+    v1::{Pod, PodMove, Service},
+};
+use boss_raft::state::{Record, View};
+
+use super::{
+    copies::{self, Copies, Progress, UPLOAD_RETRY_MS},
+    plan::{self, Note, Step, can_hibernate, with_run_state},
+};
+use crate::controllers::leader::Write;
+
+/// The shortest delay before an idle pod is considered again, if it could not be hibernated.
+const IDLE_RETRY_MS: u64 = 300_000;
+/// The limit for a node's message in an annotation.
+const MESSAGE_CHARS_MAX: usize = 1_024;
+
+pub(super) fn next_step(
+    view: &View,
+    record: &Record,
+    idle_since_ms: u64,
+    now_ms: u64,
+) -> Option<Step> {
+    let pod = record.pod().filter(|pod| PodPhase::of(pod) == PodPhase::Running)?;
+    if let Some(message) = hibernation::checkpoint_failure(pod) {
+        let note = Note::warning(
+            Reason::CheckpointFailed.as_str(),
+            format!("the pod was not hibernated, and keeps its processes: {message}"),
+        );
+        return Some(Step::Update(Box::new(reverted(pod, message)), Some(note)));
+    }
+    if hibernation::is_hibernated(pod) && Location::of(pod) == Location::Bucket {
+        return upload(view, record, now_ms);
+    }
+    let after_ms = u64::from(pod.spec.as_ref()?.idle.as_ref()?.hibernate_after_seconds) * 1_000;
+    let is_idle = lifetime::suspension(pod) == Some(Suspension::Idle)
+        && hibernation::run_state(pod) == Some(RunState::Running);
+    if after_ms == 0 || !is_idle {
+        return None;
+    }
+    let has_failed = hibernation::annotation(pod, FAILURE).is_some();
+    let at_ms = idle_since_ms + if has_failed { after_ms.max(IDLE_RETRY_MS) } else { after_ms };
+    if at_ms > now_ms {
+        return Some(Step::Wait(at_ms));
+    }
+    if !is_supported(view, record) || is_reached_by_address(view, record) {
+        return Some(Step::Wait(now_ms + IDLE_RETRY_MS));
+    }
+    let note = Note::normal(
+        "Hibernating",
+        "the pod is idle: any command, file operation or proxied request wakes it".to_owned(),
+    );
+    Some(Step::Update(Box::new(with_run_state(pod, RunState::Hibernated)), Some(note)))
+}
+
+/// Returns the pod in the run state that it had before its node failed to hibernate it.
+pub(super) fn reverted(pod: &Pod, message: &str) -> Pod {
+    let before = hibernation::transition(pod).map_or(RunState::Running, |(_, before)| before);
+    with_failure(with_run_state(pod, before), message)
+}
+
+fn with_failure(mut pod: Pod, message: &str) -> Pod {
+    let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+    pod.metadata.get_or_insert_default().annotations.insert(FAILURE.to_owned(), message);
+    pod
+}
+
+/// Stores a hibernated pod in the bucket, and then replaces it with a pod that has no node.
+fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
+    let pod = record.pod()?;
+    if let Some(owner) = pod_restart::workload(pod) {
+        return report_upload_failure(
+            pod,
+            &format!("it belongs to {} {}: use the location Node", owner.kind, owner.name),
+        );
+    }
+    let progress = PodMove {
+        id: copies::upload_id(pod),
+        phase: MovePhase::Succeeded.to_string(),
+        source_node: pod.spec.as_ref()?.node_name.clone(),
+        run_state: RunState::Hibernated.to_string(),
+        ..PodMove::default()
+    };
+    let copies = Copies::last(view, record, &progress);
+    let retry = Step::Wait(now_ms + UPLOAD_RETRY_MS);
+    Some(match copies.progress(view, now_ms) {
+        Progress::Missing(snapshots) => Step::Create(snapshots),
+        Progress::Pending => retry,
+        Progress::Failed(problem) => report_upload_failure(pod, &problem).unwrap_or(retry),
+        Progress::Ready => {
+            let note = Note::normal(
+                "StoredInBucket",
+                format!("the pod has left node {}, and wakes on any node", progress.source_node),
+            );
+            plan::replace(pod, &copies, progress, Some(note))
+        }
+    })
+}
+
+/// Records why a hibernated pod stays on its node, unless the pod says so already.
+pub(super) fn report_upload_failure(pod: &Pod, problem: &str) -> Option<Step> {
+    let reported = with_failure(pod.clone(), problem);
+    let note =
+        Note::warning("UploadFailed", format!("the pod stays hibernated on its node: {problem}"));
+    (hibernation::is_hibernated(pod) && reported != *pod)
+        .then(|| Step::Update(Box::new(reported), Some(note)))
+}
+
+fn is_supported(view: &View, record: &Record) -> bool {
+    let spec = record.pod().and_then(|pod| pod.spec.as_ref());
+    spec.is_some_and(|spec| hibernation::obstacle(spec).is_none()) && can_hibernate(view, record)
+}
+
+/// Whether others connect to the pod's address. Their packets wake a suspended pod, but a hibernated
+/// one has no address.
+fn is_reached_by_address(view: &View, record: &Record) -> bool {
+    let Some(summary) = record.pod_summary() else { return false };
+    let containers =
+        record.pod().into_iter().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
+    let mut selectors = view
+        .list(Kind::Service, Some(record.key.namespace.as_str()))
+        .filter_map(|service| Service::from_object(&service.object)?.spec.as_ref())
+        .map(|spec| &spec.selector);
+    summary.has_network_groups
+        || containers.flat_map(|container| &container.ports).any(|port| port.host_port > 0)
+        || selectors.any(|selector| !selector.is_empty() && summary.labels.includes_all(selector))
+}
+
+/// Returns the write that hibernates a victim of preemption, or `None` if it must be deleted.
+pub(in crate::controllers::workloads) fn hibernate_victim(
+    view: &View,
+    victim: &Record,
+) -> Option<Write> {
+    let record = view.get(&victim.key).filter(|record| record.uid() == victim.uid())?;
+    let pod = record.pod()?;
+    let is_allowed = pod.spec.as_ref()?.hibernation.as_ref()?.on_preemption;
+    // A pod that has released its CPU and memory is a victim because of its storage.
+    let is_running = PodPhase::of(pod) == PodPhase::Running
+        && hibernation::run_state(pod) != Some(RunState::Stopped)
+        && !hibernation::frees_resources(pod);
+    let has_failed = hibernation::annotation(pod, FAILURE).is_some();
+    (is_allowed && is_running && !has_failed && is_supported(view, record))
+        .then(|| Write::update(record, with_run_state(pod, RunState::Hibernated)))
+}

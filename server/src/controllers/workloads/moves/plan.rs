@@ -1,0 +1,384 @@
+//! Computes the next step of a pod's move. Pure.
+//!
+//! The source is replaced only while it is proven hibernated, by a successor that starts from a
+//! snapshot of that very hibernation. Two copies therefore never run, and memory never goes back.
+
+use boss_base::bugs::{self, Bug};
+use boss_proto::{
+    features::Feature,
+    hibernation::{self as state, MOVE_REQUEST, MovePhase},
+    ids::NodeName,
+    intent::{PodPhase, Reason, RunState, SandboxState},
+    key::Key,
+    kind::Kind,
+    lifetime, pod_restart, references,
+    v1::{Node, Pod, PodMove, PodStatus, StorageSnapshot},
+};
+use boss_raft::state::{Record, View};
+
+use super::{
+    RETRY_MS,
+    copies::{self, Copies, Progress},
+    hibernation,
+};
+use crate::{
+    controllers::events::EventType,
+    derived_pod::{self, Derivation},
+    scheduler::state::is_ready,
+};
+
+/// The longest id of a move that an annotation may request.
+const ID_BYTES_MAX: usize = 64;
+
+/// What the controller does next for a pod.
+pub(super) enum Step {
+    /// Nothing before this time.
+    Wait(u64),
+    /// Write the pod's metadata, its spec and `status.lastMove`.
+    Update(Box<Pod>, Option<Note>),
+    /// Ask the scheduler, and continue with [`with_target`].
+    ChooseTarget,
+    Create(Vec<StorageSnapshot>),
+    /// Replace the pod with its successor.
+    Replace {
+        run_state: String,
+        status: Box<PodStatus>,
+        note: Option<Note>,
+    },
+}
+
+/// The event to record once a step is applied.
+pub(super) struct Note {
+    pub(super) event_type: EventType,
+    pub(super) reason: &'static str,
+    pub(super) message: String,
+}
+
+impl Note {
+    pub(super) fn normal(reason: &'static str, message: String) -> Self {
+        Self { event_type: EventType::Normal, reason, message }
+    }
+
+    pub(super) fn warning(reason: &'static str, message: String) -> Self {
+        Self { event_type: EventType::Warning, reason, message }
+    }
+}
+
+/// Returns the pod's next step, or `None` if only a change of the pod can cause one.
+pub(super) fn next_step(
+    view: &View,
+    record: &Record,
+    idle_since_ms: u64,
+    now_ms: u64,
+) -> Option<Step> {
+    let pod = record.pod()?;
+    let Some((progress, phase)) = state::active_move(pod) else {
+        return start(pod).or_else(|| hibernation::next_step(view, record, idle_since_ms, now_ms));
+    };
+    let step = match phase {
+        MovePhase::Pending => match obstacle(view, record, progress) {
+            Some(problem) => Some(fail(pod, "CannotMove", problem)),
+            None => Some(Step::ChooseTarget),
+        },
+        MovePhase::Copying => copy_ahead(view, record, progress, now_ms),
+        MovePhase::Transferring => transfer(view, record, progress, now_ms),
+        MovePhase::Restoring => return finish(pod, progress),
+        MovePhase::Succeeded | MovePhase::Failed => return None,
+    };
+    Some(step.unwrap_or(Step::Wait(now_ms + RETRY_MS)))
+}
+
+/// Turns a request into a move.
+fn start(pod: &Pod) -> Option<Step> {
+    let request = state::annotation(pod, MOVE_REQUEST)?;
+    let (id, target) = request.split_once('/').unwrap_or((request, ""));
+    let mut pod = pod.clone();
+    pod.metadata.as_mut()?.annotations.remove(MOVE_REQUEST);
+    let progress = PodMove {
+        id: id.chars().take(ID_BYTES_MAX).collect(),
+        source_node: pod.spec.as_ref()?.node_name.clone(),
+        target_node: target.to_owned(),
+        ..PodMove::default()
+    };
+    Some(enter(pod, progress, MovePhase::Pending, None))
+}
+
+/// Explains why the pod cannot move.
+fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> {
+    let pod = record.pod()?;
+    let spec = pod.spec.as_ref()?;
+    if let Some(owner) = pod_restart::workload(pod) {
+        return Some(format!(
+            "it belongs to {} {}: evict it, and its workload replaces it",
+            owner.kind, owner.name
+        ));
+    }
+    if state::is_in_bucket(pod) {
+        return Some("it is stored in the bucket, and wakes on any node: resume it".to_owned());
+    }
+    if let Some(problem) = unready_node(view, progress) {
+        return Some(problem);
+    }
+    if PodPhase::of(pod) != PodPhase::Running || state::run_state(pod) == Some(RunState::Stopped) {
+        return Some("it is not running: start it first".to_owned());
+    }
+    if progress.target_node == spec.node_name {
+        return Some(format!("it is on node {} already: choose another one", spec.node_name));
+    }
+    if let Some(obstacle) = state::obstacle(spec) {
+        return Some(format!("{obstacle}: recreate it on the other node"));
+    }
+    if !can_hibernate(view, record) {
+        return Some(format!(
+            "its provider lacks the feature hibernate: run bossctl doctor on node {}",
+            spec.node_name
+        ));
+    }
+    if let Some(volume) = spec.volumes.iter().find(|volume| volume.host_path.is_some()) {
+        return Some(format!(
+            "its hostPath volume {} stays on its node: use a PersistentVolumeClaim",
+            volume.name
+        ));
+    }
+    references::claims(spec).into_iter().find_map(|name| {
+        let other = view
+            .pods_using(view.claim(&record.key.namespace, name)?)
+            .find(|other| other.key != record.key)?;
+        Some(format!(
+            "pod {} also uses its PersistentVolumeClaim {name}: delete that pod first",
+            other.key.name
+        ))
+    })
+}
+
+/// Whether the pod's provider declares the feature `hibernate`.
+pub(super) fn can_hibernate(view: &View, record: &Record) -> bool {
+    let check = || {
+        let summary = record.pod_summary()?;
+        let status = node(view, summary.node.as_ref()?.as_str())?.status.as_ref()?;
+        let providers = &status.runtime_capabilities.as_ref()?.providers;
+        let provider = providers.iter().find(|provider| *provider.name == *summary.provider)?;
+        Some(Feature::Hibernate.is_offered_by(provider))
+    };
+    check() == Some(true)
+}
+
+fn node<'v>(view: &'v View, name: &str) -> Option<&'v Node> {
+    view.get(&Key::cluster(Kind::Node, name))?.node()
+}
+
+fn unready_node(view: &View, progress: &PodMove) -> Option<String> {
+    let mut names =
+        [&progress.source_node, &progress.target_node].into_iter().filter(|name| !name.is_empty());
+    let name =
+        names.find(|name| !node(view, name).is_some_and(|node| is_ready(node.status.as_ref())))?;
+    Some(format!("node {name} does not exist or is not Ready: see `bossctl get nodes`"))
+}
+
+/// Continues a pending move with the scheduler's answer.
+pub(super) fn with_target(pod: &Pod, target: Result<NodeName, String>) -> Step {
+    match target {
+        Ok(target) => {
+            let progress = state::last_move(pod).cloned().unwrap_or_default();
+            let note = Note::normal("Moving", format!("moving the pod to node {target}"));
+            let progress = PodMove { target_node: target.to_string(), ..progress };
+            enter(pod.clone(), progress, MovePhase::Copying, Some(note))
+        }
+        Err(problem) => fail(pod, Reason::Unschedulable.as_str(), problem),
+    }
+}
+
+/// Copies the files while the pod runs, and then hibernates it.
+fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Option<Step> {
+    let pod = record.pod()?;
+    if let Some(problem) = unready_node(view, progress) {
+        return Some(fail(pod, "NodeNotReady", problem));
+    }
+    if let Some(problem) = obstacle(view, record, progress) {
+        return Some(fail(pod, "CannotMove", problem));
+    }
+    let mut progress = progress.clone();
+    if state::is_requested(pod) {
+        if progress.run_state.is_empty() {
+            progress.run_state = RunState::Hibernated.to_string();
+        }
+        return Some(enter(pod.clone(), progress, MovePhase::Transferring, None));
+    }
+    match Copies::ahead(view, record, &progress).progress(view, now_ms) {
+        Progress::Missing(snapshots) => Some(Step::Create(snapshots)),
+        Progress::Pending => None,
+        Progress::Failed(problem) => Some(fail(pod, "TransferFailed", problem)),
+        Progress::Ready => {
+            progress.run_state = state::run_state(pod)?.to_string();
+            progress.paused = true;
+            let pod = with_run_state(pod, RunState::Hibernated);
+            Some(enter(pod, progress, MovePhase::Transferring, None))
+        }
+    }
+}
+
+/// Copies the checkpoint and the last changes, and then replaces the pod.
+fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Option<Step> {
+    let pod = record.pod()?;
+    if !state::is_requested(pod) || PodPhase::of(pod).is_terminal() {
+        return Some(fail(
+            pod,
+            "Interrupted",
+            "the pod was resumed, stopped or ended during the move".to_owned(),
+        ));
+    }
+    if let Some(message) = state::checkpoint_failure(pod) {
+        let pod = hibernation::reverted(pod, message);
+        return Some(fail(&pod, Reason::CheckpointFailed.as_str(), message.to_owned()));
+    }
+    let copies = Copies::last(view, record, progress);
+    let waiting = match state::is_hibernated(pod).then(|| copies.progress(view, now_ms)) {
+        Some(Progress::Ready) => {
+            let progress = PodMove {
+                phase: MovePhase::Restoring.to_string(),
+                paused: false,
+                ..progress.clone()
+            };
+            return Some(replace(pod, &copies, progress, None));
+        }
+        Some(Progress::Failed(problem)) => return Some(fail(pod, "TransferFailed", problem)),
+        Some(Progress::Missing(snapshots)) => Some(Step::Create(snapshots)),
+        Some(Progress::Pending) | None => None,
+    };
+    unready_node(view, progress).map(|problem| fail(pod, "NodeNotReady", problem)).or(waiting)
+}
+
+/// Replaces the pod with one that starts from the copies.
+pub(super) fn replace(pod: &Pod, copies: &Copies, progress: PodMove, note: Option<Note>) -> Step {
+    let run_state = progress.run_state.clone();
+    let status = PodStatus {
+        sandbox_uid: lifetime::sandbox_uid(pod).to_owned(),
+        provider: state::annotation(pod, boss_proto::annotations::PROVIDER)
+            .unwrap_or_default()
+            .to_owned(),
+        restored_from: if bugs::on(Bug::MoveLosesMemory) { String::new() } else { copies.of_pod() },
+        last_move: Some(PodMove { claims: copies.of_claims(), ..progress }),
+        ..PodStatus::default()
+    };
+    Step::Replace { run_state, status: Box::new(status), note }
+}
+
+/// Ends the move once the successor is there. If the target cannot restore it, for example with
+/// another CPU or without the image, the checkpoint goes back to the source.
+fn finish(pod: &Pod, progress: &PodMove) -> Option<Step> {
+    let PodMove { source_node, target_node, .. } = progress;
+    let has_returned = !progress.reason.is_empty();
+    let start_failure = pod.status.as_ref().filter(|status| {
+        !status.start_failure.is_empty() && PodPhase::of(pod) == PodPhase::Pending
+    });
+    let start_failure =
+        start_failure.filter(|_| !state::is_requested(pod)).map(|status| &*status.message);
+    if let Some(message) = state::restore_failure(pod).or(start_failure) {
+        if has_returned {
+            return Some(fail(pod, Reason::RestoreFailed.as_str(), message.to_owned()));
+        }
+        let message = format!(
+            "node {target_node} cannot restore the pod, so it returns to node {source_node}: {message}"
+        );
+        let back = PodMove {
+            source_node: target_node.clone(),
+            target_node: source_node.clone(),
+            run_state: state::run_state(pod)?.to_string(),
+            paused: true,
+            reason: Reason::RestoreFailed.to_string(),
+            message: message.clone(),
+            ..progress.clone()
+        };
+        let note = Note::warning(Reason::RestoreFailed.as_str(), message);
+        return Some(enter(
+            with_run_state(pod, RunState::Hibernated),
+            back,
+            MovePhase::Transferring,
+            Some(note),
+        ));
+    }
+    let is_restored = match state::run_state(pod) {
+        Some(RunState::Hibernated) => true,
+        Some(RunState::Suspended) => {
+            state::has_state(pod, SandboxState::Suspended)
+                || pod.status.iter().any(|status| status.reason == lifetime::SUSPEND_FAILED)
+        }
+        Some(RunState::Running | RunState::Stopped) | None => {
+            !state::has_state(pod, SandboxState::Hibernated)
+        }
+    };
+    if copies::has_own_copy(pod) && is_restored {
+        if has_returned {
+            return Some(fail(pod, &progress.reason, progress.message.clone()));
+        }
+        let note = Note::normal(
+            "Moved",
+            format!("the pod has moved from node {source_node} to node {target_node}"),
+        );
+        return Some(enter(pod.clone(), progress.clone(), MovePhase::Succeeded, Some(note)));
+    }
+    let has_ended =
+        PodPhase::of(pod).is_terminal() || state::run_state(pod) == Some(RunState::Stopped);
+    has_ended.then(|| {
+        let message = format!(
+            "the pod was stopped or ended before node {target_node} restored it: see its events"
+        );
+        fail(pod, "Interrupted", message)
+    })
+}
+
+/// Returns the step after a write for the pod was refused.
+pub(super) fn give_up(pod: &Pod, problem: &str) -> Option<Step> {
+    match state::active_move(pod) {
+        Some(_) => Some(fail(pod, "Rejected", problem.to_owned())),
+        None => hibernation::report_upload_failure(pod, problem),
+    }
+}
+
+/// Ends the move, and wakes the pod if the move has hibernated it.
+fn fail(pod: &Pod, reason: &str, message: String) -> Step {
+    let pod = match state::lasting_run_state(pod) {
+        Some(run_state) if Some(run_state) != state::run_state(pod) => {
+            with_run_state(pod, run_state)
+        }
+        _ => pod.clone(),
+    };
+    let note = Note::warning("MoveFailed", format!("{reason}: {message}"));
+    let progress = state::last_move(&pod).cloned().unwrap_or_default();
+    enter(
+        pod,
+        PodMove { reason: reason.to_owned(), message, ..progress },
+        MovePhase::Failed,
+        Some(note),
+    )
+}
+
+fn enter(mut pod: Pod, progress: PodMove, phase: MovePhase, note: Option<Note>) -> Step {
+    pod.status.get_or_insert_default().last_move =
+        Some(PodMove { phase: phase.to_string(), ..progress });
+    Step::Update(Box::new(pod), note)
+}
+
+pub(super) fn with_run_state(pod: &Pod, run_state: RunState) -> Pod {
+    let mut pod = pod.clone();
+    pod.spec.get_or_insert_default().run_state = run_state.to_string();
+    pod
+}
+
+/// Builds the pod that continues `old`.
+pub(super) fn successor(old: &Pod, now_ms: u64) -> Pod {
+    let mut pod = derived_pod::derive(old, Derivation::Successor);
+    // The deadline counts from the start of each pod. Whole minutes keep the pod the same while a
+    // webhook is being asked about it.
+    let started_ms = old
+        .status
+        .as_ref()
+        .and_then(|status| status.start_time.as_ref())
+        .map_or(now_ms, lifetime::unix_ms);
+    let elapsed_s =
+        u32::try_from(now_ms.saturating_sub(started_ms) / 60_000 * 60).unwrap_or(u32::MAX);
+    if let Some(seconds) = &mut pod.spec.get_or_insert_default().active_deadline_seconds {
+        *seconds = seconds.saturating_sub(elapsed_s).max(1);
+    }
+    pod
+}

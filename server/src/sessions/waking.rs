@@ -1,0 +1,241 @@
+//! Wakes a hibernated pod for a caller who is about to use it, and waits for pods that are waking or
+//! moving. The caller may have no permission to change the pod, so the leader makes the write.
+
+use std::time::Duration;
+
+use boss_proto::{
+    commands::NOT_RUNNING,
+    hibernation::{self, Availability, MovePhase},
+    ids::Uid,
+    intent::RunState,
+    key::Key,
+    kind::Kind,
+    lifetime::{self, SUSPENDED_REFUSAL},
+    peer::v1::WakePodRequest,
+    raft::v1::{Caller, Operation, Update, operation::Action},
+    v1::{Pod, PodMove, Preconditions},
+};
+use boss_raft::{
+    WatchError, WatchFilter,
+    state::{Outcome, Record, Rejection, View, feasible, rbac::SERVERS_GROUP},
+};
+use tonic::Code;
+
+use super::Sessions;
+use crate::{derived_pod, error::Error};
+
+/// The longest wait for a pod. Its memory may come from the bucket.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often the leader repeats a wake-up after another write to the pod.
+const CONFLICTS_MAX: usize = 16;
+/// The name under which the leader wakes pods.
+const USER: &str = "system:controller:waking";
+
+/// What a caller does about a hibernated pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfHibernated {
+    /// Wakes the pod, unless its owner has paused it.
+    Wake,
+    /// Wakes any pod.
+    Resume,
+    /// A reader whose stream the hibernation has ended must not undo the hibernation.
+    Fail,
+}
+
+impl IfHibernated {
+    fn wakes(self, pod: &Pod) -> bool {
+        match self {
+            // E2B's pause lifts the timeout, and only its resume sets a new one.
+            Self::Wake => {
+                hibernation::annotation(pod, boss_proto::annotations::E2B_SANDBOX).is_none()
+            }
+            Self::Resume => true,
+            Self::Fail => false,
+        }
+    }
+}
+
+/// Returns the sandbox id of a pod that is hibernated, waking or paused for a move.
+pub(crate) fn unavailable_sandbox(view: &View, key: &Key) -> Option<String> {
+    let record = view.get(key)?;
+    (Availability::of(record.pod()?) != Availability::Available)
+        .then(|| record.stable_uid().to_owned())
+}
+
+/// Whether a hibernated pod can run again on its node. Without a node, the scheduler decides.
+pub(crate) fn fits_its_node(view: &View, record: &Record) -> bool {
+    let check = || {
+        let pod = record.pod()?;
+        let name = record.bound_to()?;
+        let node = view.get(&Key::cluster(Kind::Node, name.as_str()))?.node()?;
+        let provider = &record.pod_summary()?.provider;
+        let mut used = view.used_on(&name);
+        used.release(pod, provider);
+        Some(
+            !feasible::is_halted(pod)
+                || feasible::check_capacity(pod.spec.as_ref()?, node, &used, provider).is_ok(),
+        )
+    };
+    check().unwrap_or(true)
+}
+
+impl Sessions {
+    /// Returns once the sandbox is neither hibernated, waking nor paused for a move, or is gone.
+    pub(crate) async fn await_available(
+        &self,
+        key: &Key,
+        sandbox_uid: &str,
+        if_hibernated: IfHibernated,
+    ) -> Result<(), Error> {
+        let waiting = Box::pin(self.wake_and_wait(key, sandbox_uid, if_hibernated));
+        tokio::time::timeout(WAIT_TIMEOUT, waiting).await.map_err(|_| {
+            let seconds = WAIT_TIMEOUT.as_secs();
+            Error::Precondition(format!("{key} has not woken after {seconds} s: see its events"))
+        })?
+    }
+
+    async fn wake_and_wait(
+        &self,
+        key: &Key,
+        sandbox_uid: &str,
+        if_hibernated: IfHibernated,
+    ) -> Result<(), Error> {
+        let cannot_wake =
+            |problem: &str| Error::Precondition(format!("{key} cannot be woken: {problem}"));
+        let filter = WatchFilter {
+            namespace: Some(key.namespace.clone()),
+            name: Some(key.name.clone()),
+            ..WatchFilter::in_kind(Kind::Pod)
+        };
+        // The last move before this call asked for the wake-up. A later one is its result.
+        let mut earlier_move = None;
+        loop {
+            let view = self.deps.handle.view();
+            let record = view.get(key).filter(|record| record.stable_uid() == sandbox_uid).cloned();
+            let mut changes = self.deps.handle.watch(filter.clone(), view.revision());
+            drop(view);
+            let Some(pod) = record.as_ref().and_then(|record| record.pod()) else { return Ok(()) };
+            match Availability::of(pod) {
+                Availability::Available => return Ok(()),
+                Availability::Pending => {}
+                Availability::Failed(problem) => return Err(cannot_wake(&problem)),
+                Availability::Hibernated if !if_hibernated.wakes(pod) => {
+                    let message = format!(
+                        "{SUSPENDED_REFUSAL} and hibernated: resume it with bossctl resume"
+                    );
+                    return Err(Error::InSandbox {
+                        code: Code::FailedPrecondition,
+                        reason: NOT_RUNNING,
+                        message,
+                    });
+                }
+                Availability::Hibernated => {
+                    let last = hibernation::last_move(pod).cloned().unwrap_or_default();
+                    let is_result = *earlier_move.get_or_insert_with(|| last.id.clone()) != last.id;
+                    if is_result && last.phase == MovePhase::Failed.as_str() {
+                        return Err(cannot_wake(&format!(
+                            "its node is full, and the move failed: {}",
+                            last.message
+                        )));
+                    }
+                    if let Some(problem) = self.request_wake(key, sandbox_uid).await? {
+                        return Err(cannot_wake(&problem));
+                    }
+                }
+            }
+            if let Err(WatchError::Closed) = changes.next().await {
+                return Err(Error::Unavailable("the server is stopping".to_owned()));
+            }
+        }
+    }
+
+    /// Asks the leader to wake the pod. Returns its reason if it cannot.
+    async fn request_wake(&self, key: &Key, sandbox_uid: &str) -> Result<Option<String>, Error> {
+        let leadership = *self.deps.handle.leadership().borrow();
+        if leadership.is_self {
+            return self.wake_as_leader(key, sandbox_uid).await;
+        }
+        let leader = leadership.leader.ok_or_else(no_leader)?;
+        let request = WakePodRequest {
+            namespace: key.namespace.clone(),
+            name: key.name.clone(),
+            sandbox_uid: sandbox_uid.to_owned(),
+        };
+        let mut peer = self.deps.peers.client(leader).map_err(|_| no_leader())?;
+        let response = peer.wake_pod(request).await.map_err(|_| no_leader())?.into_inner();
+        Ok(Some(response.problem).filter(|problem| !problem.is_empty()))
+    }
+
+    /// Wakes the pod if it is hibernated, and does not wait for it. Returns the reason if it cannot.
+    pub(crate) async fn wake_as_leader(
+        &self,
+        key: &Key,
+        sandbox_uid: &str,
+    ) -> Result<Option<String>, Error> {
+        let term = self.leading_term().ok_or_else(no_leader)?;
+        for _ in 0..CONFLICTS_MAX {
+            let now_ms = self.deps.clock.unix_millis();
+            let Some(operation) =
+                wake_operation(&self.deps.handle.view(), key, sandbox_uid, now_ms)
+            else {
+                return Ok(None);
+            };
+            let operation = Operation { leader_term: Some(term), ..operation };
+            let mut outcomes =
+                self.deps.handle.propose(vec![operation]).await.map_err(|_| no_leader())?;
+            match outcomes.pop() {
+                Some(Outcome::Rejected(
+                    Rejection::Conflict { .. }
+                    | Rejection::UidMismatch { .. }
+                    | Rejection::NotFound,
+                )) => {}
+                Some(Outcome::Rejected(_)) if self.leading_term() != Some(term) => break,
+                Some(Outcome::Rejected(rejection)) => return Ok(Some(rejection.to_string())),
+                _ => return Ok(None),
+            }
+        }
+        Err(no_leader())
+    }
+}
+
+/// Returns the update that wakes the pod on its node, or that starts its move to one with room.
+fn wake_operation(view: &View, key: &Key, sandbox_uid: &str, now_ms: u64) -> Option<Operation> {
+    let record = view.get(key).filter(|record| record.stable_uid() == sandbox_uid)?;
+    let mut pod: Pod =
+        record.pod().filter(|pod| Availability::of(pod) == Availability::Hibernated)?.clone();
+    let spec = pod.spec.as_mut()?;
+    if lifetime::expires_at_ms(spec).is_some_and(|at_ms| at_ms <= now_ms) {
+        derived_pod::renew_expiry(spec);
+        lifetime::arm(spec, now_ms);
+    }
+    if fits_its_node(view, record) {
+        spec.run_state = RunState::Running.to_string();
+    } else {
+        pod.status.as_mut()?.last_move = Some(PodMove {
+            id: Uid::random().to_string(),
+            phase: MovePhase::Pending.to_string(),
+            source_node: spec.node_name.clone(),
+            run_state: RunState::Running.to_string(),
+            ..PodMove::default()
+        });
+    }
+    let groups = vec![SERVERS_GROUP.to_owned()];
+    Some(Operation {
+        caller: Some(Caller {
+            username: USER.to_owned(),
+            uid: USER.to_owned(),
+            groups,
+            ..Caller::default()
+        }),
+        preconditions: Some(Preconditions {
+            uid: Some(record.uid().to_string()),
+            resource_version: Some(record.revision.0),
+        }),
+        action: Some(Action::Update(Update { object: Some(pod.into()) })),
+        ..Operation::default()
+    })
+}
+
+fn no_leader() -> Error {
+    Error::Unavailable("the leader did not wake the pod; try again".to_owned())
+}
