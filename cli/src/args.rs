@@ -63,7 +63,7 @@ pub use self::{
     egress::{Egress, Outbound},
     image::{Image, ImportImages, ListImages, NodeSelection, PruneImages, PullImage, RemoveImages},
     label::Label,
-    lifetime::{Extend, Lifetime, NamedPods, OnExpiry},
+    lifetime::{Extend, Lifetime, Move, NamedPods, OnExpiry, Suspend},
     login::Login,
     machine::{ClusterDown, ClusterUp, Doctor, DoctorScope, MachineDirectory, Service},
     maintenance::{Cordon, Drain, Taint},
@@ -77,10 +77,10 @@ pub use self::{
     },
     schema::Explain,
     secret::{CreateSecret, Secrets},
-    snapshot::{RestoreSnapshot, Snapshot},
+    snapshot::{RestoreSnapshot, ServerConfig, Snapshot},
     token::{CreateToken, RevokeSubject, RevokeToken, Tokens},
     verify::{Faults, Verify},
-    volume::{ListVolumes, PurgeVolumes, RestoreVolume, Volume},
+    volume::{CloneVolume, ListVolumes, MoveVolume, PurgeVolumes, RestoreVolume, SnapshotVolume, Volume},
     wait::{Goal, Wait},
     workload::{
         Autoscale, Create, CreateWorkload, Expose, NewObject, Program, Rollout, RolloutStatus,
@@ -154,10 +154,12 @@ pub enum Command {
     Restart(Stop),
     /// Suspend pods, keeping their processes and memory for `resume`
     #[command(alias = "pause")]
-    Suspend(NamedPods),
-    /// Resume pods that are suspended
+    Suspend(Suspend),
+    /// Resume pods that are suspended or hibernated
     #[command(alias = "unpause")]
     Resume(NamedPods),
+    /// Move a running pod to another node, with its processes, files and volumes
+    Move(Move),
     /// Postpone the expiry of a pod
     Extend(Extend),
     /// Recreate pods under their names, without their files
@@ -289,7 +291,7 @@ pub enum Command {
     /// Alias for `image rm`
     #[command(hide = true)]
     Rmi(RemoveImages),
-    /// List, restore and purge the volumes of deleted claims
+    /// Snapshot, clone and move claims, and manage the volumes of deleted ones
     #[command(subcommand)]
     Volume(Volume),
     /// Show your authenticated identity

@@ -143,6 +143,7 @@ fn modifies_objects_incrementally(command: &Command) -> bool {
             | Command::Restart(_)
             | Command::Suspend(_)
             | Command::Resume(_)
+            | Command::Move(_)
             | Command::Reset(_)
             | Command::Fork(_)
             | Command::Kill(_)
@@ -172,6 +173,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Restart(args) => stop::restart(&args, &Session::open(global)?).await,
         Command::Suspend(args) => Box::pin(lifetime::suspend(&args, &Session::open(global)?)).await,
         Command::Resume(args) => Box::pin(lifetime::resume(&args, &Session::open(global)?)).await,
+        Command::Move(args) => Box::pin(lifetime::move_pod(&args, &Session::open(global)?)).await,
         Command::Extend(args) => Box::pin(lifetime::extend(&args, &Session::open(global)?)).await,
         Command::Snapshot(args) => Box::pin(pod_snapshot::run(args, &Session::open(global)?)).await,
         Command::Egress(args) => Box::pin(egress::run(&args, &Session::open(global)?)).await,

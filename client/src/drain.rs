@@ -3,10 +3,12 @@
 mod snapshots;
 
 use boss_proto::{
-    intent::PodPhase,
+    features::Feature,
+    hibernation,
+    intent::{PodPhase, RunState},
     kind::Kind,
     object::Resource,
-    v1::{ObjectMeta, PersistentVolumeClaim, Pod},
+    v1::{Node, ObjectMeta, PersistentVolumeClaim, Pod},
 };
 
 pub use self::snapshots::RemainingSnapshot;
@@ -54,6 +56,22 @@ impl Options {
     }
 }
 
+/// Whether a drain tries to move the pod from this node: no workload would replace it, and its
+/// provider can save it.
+#[must_use]
+pub fn is_movable(pod: &Pod, node: &Node) -> bool {
+    let capabilities = node.status.iter().flat_map(|status| &status.runtime_capabilities);
+    let mut providers = capabilities.flat_map(|capabilities| &capabilities.providers);
+    let name = pod.status.as_ref().map_or("", |status| &status.provider);
+    boss_proto::pod_restart::workload(pod).is_none()
+        && pod.metadata.iter().all(|metadata| metadata.deletion_timestamp.is_none())
+        && PodPhase::of(pod) == PodPhase::Running
+        && hibernation::run_state(pod) != Some(RunState::Stopped)
+        && pod.spec.as_ref().is_some_and(|spec| hibernation::obstacle(spec).is_none())
+        && providers
+            .any(|provider| provider.name == name && Feature::Hibernate.is_offered_by(provider))
+}
+
 fn controller(metadata: &ObjectMeta) -> Option<Kind> {
     let owner = metadata.owner_references.iter().find(|owner| owner.controller)?;
     owner.kind.parse().ok()
@@ -61,7 +79,7 @@ fn controller(metadata: &ObjectMeta) -> Option<Kind> {
 
 impl Client {
     /// Returns a warning for each claim on the nodes, naming the pods of `evicted` that use it. A
-    /// claim's files never move with its pods.
+    /// claim's files do not follow a pod that is evicted.
     pub async fn claim_warnings(&self, nodes: &[String], evicted: &[Pod]) -> Vec<String> {
         let list = match self.list(&Query::all(Kind::PersistentVolumeClaim)).await {
             Ok(list) => list,

@@ -25,6 +25,7 @@ mod failure;
 mod file_operations;
 mod file_relay;
 mod files;
+mod hibernation;
 mod lifecycle;
 mod lifetime;
 mod logs;

@@ -246,9 +246,17 @@ class Sandbox(_Wrapper[AsyncSandbox]):
         """Returns a command that was started earlier, with its output from the beginning."""
         return Command._wrap(self._inner.command(id))
 
-    def fork(self, count: int = 1, *, labels: Mapping[str, str] | None = None, annotations: Mapping[str, str] | None = None) -> builtins.list[Self]:
+    def fork(
+        self,
+        count: int = 1,
+        *,
+        labels: Mapping[str, str] | None = None,
+        annotations: Mapping[str, str] | None = None,
+        memory: bool = False,
+    ) -> builtins.list[Self]:
         """Creates running copies with this sandbox's files: all of them, or none. They outlive it."""
-        return [self._wrap(sandbox) for sandbox in _block(self._inner.fork(count, labels=labels, annotations=annotations))]
+        forks = _block(self._inner.fork(count, labels=labels, annotations=annotations, memory=memory))
+        return [self._wrap(sandbox) for sandbox in forks]
 
     run = _blocking(AsyncSandbox.run)
     processes = _blocking(AsyncSandbox.processes)
@@ -260,6 +268,8 @@ class Sandbox(_Wrapper[AsyncSandbox]):
     update_network = _blocking(AsyncSandbox.update_network)
     egress_log = _blocking(AsyncSandbox.egress_log)
     suspend = _blocking(AsyncSandbox.suspend)
+    hibernate = _blocking(AsyncSandbox.hibernate)
+    move = _blocking(AsyncSandbox.move)
     resume = _blocking(AsyncSandbox.resume)
     set_expiry = _blocking(AsyncSandbox.set_expiry)
     manifest = _blocking(AsyncSandbox.manifest)

@@ -112,6 +112,8 @@ class AsyncCommand:
         self._pending_spec = spec
         self._is_starter = spec is not None
         self._offset = 0
+        # A stream that a hibernation has ended must not wake the sandbox again. A later call does.
+        self._is_following = False
         self._created_at = time.monotonic()
         self._call: Any = None
         self._finished: Any = None
@@ -124,6 +126,7 @@ class AsyncCommand:
             try:
                 response = await self._pod.retry(self._receive)
             except ApiError as error:
+                self._is_following = False
                 was_restored = self._is_starter and self._pod.cached.metadata.uid != self._pod_uid
                 if was_restored and error.reason == "COMMAND_NOT_FOUND":
                     raise InfrastructureError("the sandbox was restored after the command started", "Interrupted") from None
@@ -223,7 +226,8 @@ class AsyncCommand:
         if self._call is None:
             ids = {"target": self._pod.target, "id": self.id}
             if self._pending_spec is None:
-                request = _schema.message("FollowCommandRequest", **ids, offset=self._offset, is_starter=self._is_starter)
+                flags = {"is_starter": self._is_starter, "is_reconnect": self._is_following}
+                request = _schema.message("FollowCommandRequest", **ids, **flags, offset=self._offset)
                 self._call = self._pod.open("unary_stream", "Commands/Follow", request)
             else:
                 age = int((time.monotonic() - self._created_at) * 1000)
@@ -234,6 +238,7 @@ class AsyncCommand:
         except BaseException:
             self._close_stream()
             raise
+        self._is_following = True
         self._pending_spec = None
         return response
 

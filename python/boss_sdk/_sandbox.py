@@ -173,11 +173,11 @@ class AsyncSandbox:
         """Returns a socket that is connected to a TCP port of the sandbox."""
         return await _ports.connect(self._pod, port)
 
-    async def snapshot(self, name: str | None = None, *, expires: Duration | None = None) -> str:
-        """Saves the files, and the memory of a VM. Returns the name, for `snapshot=`, when its copies are on disk."""
+    async def snapshot(self, name: str | None = None, *, expires: Duration | None = None, memory: bool = False) -> str:
+        """Saves the files, and with `memory` or for a VM the processes. Returns the name, for `snapshot=`, once it is durable."""
         name = name or _options.unique_name(self.name)
         ttl = None if expires is None else _options.whole_seconds(expires)
-        await _snapshots.take(self._pod, name, ttl)
+        await _snapshots.take(self._pod, name, ttl, memory)
         return name
 
     async def restore(self, snapshot: str) -> None:
@@ -188,14 +188,21 @@ class AsyncSandbox:
         await pod.wait_until(is_ready)
 
     async def fork(
-        self, count: int = 1, *, labels: Mapping[str, str] | None = None, annotations: Mapping[str, str] | None = None
+        self,
+        count: int = 1,
+        *,
+        labels: Mapping[str, str] | None = None,
+        annotations: Mapping[str, str] | None = None,
+        memory: bool = False,
     ) -> builtins.list[Self]:
-        """Creates running copies with this sandbox's files: all of them, or none. They outlive it."""
+        """Creates running copies with its files, and with `memory` its processes: all of them, or none. They outlive it."""
         _check_count(count)
         client = self._pod.client
-        response = await self._pod.operate("Fork", count=count, labels=labels, annotations=annotations)
+        response = await self._pod.operate("Fork", count=count, labels=labels, annotations=annotations, memory=memory)
         forks = [type(self)(client, pod) for pod in response.pods]
         async with _delete_on_failure(client, {fork.name: fork._pod.id for fork in forks}, _options.seconds(_START_TIMEOUT)):
+            if memory and not response.memory:
+                raise _snapshots.memory_unsupported()
             await _map_concurrently(lambda fork: fork._pod.wait_until(is_ready), forks)
         return forks
 
@@ -219,8 +226,17 @@ class AsyncSandbox:
         """Freezes the processes, or saves a VM to disk, until `resume`. The expiry time still applies."""
         await _suspension.suspend(self._pod)
 
+    async def hibernate(self, *, bucket: bool = False) -> None:
+        """Saves the processes to disk, or to the cluster's bucket, and frees CPU and memory. Any use wakes the sandbox."""
+        self._pod.cached = (await self._pod.operate("Hibernate", location="Bucket" if bucket else "")).pod
+
+    async def move(self, to: str | None = None) -> str:
+        """Moves the sandbox with its processes, files and volumes to another node, and returns that node's name."""
+        self._pod.cached = (await self._pod.operate("Move", node_name=to or "")).pod
+        return str(self._pod.cached.spec.node_name)
+
     async def resume(self) -> None:
-        """Resumes a suspended sandbox, or wakes an idle one. It is not an error if the sandbox is running."""
+        """Resumes a suspended sandbox, or wakes an idle or hibernated one. It is not an error if the sandbox is running."""
         await _suspension.resume(self._pod)
 
     async def set_expiry(self, expires: Duration) -> None:

@@ -24,6 +24,9 @@ async def suspend(pod: Pod) -> None:
 async def resume(pod: Pod) -> None:
     current = await pod.refresh()
     _check_running(current)
+    if "Hibernated" in (current.spec.run_state, current.status.sandbox_state):
+        pod.cached = (await pod.operate("Wake")).pod
+        return
     if current.spec.run_state == "Suspended":
         await pod.patch({"spec": {"runState": "Running"}})
     elif _is_suspended(current):

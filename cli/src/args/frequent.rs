@@ -21,7 +21,7 @@ const COMMANDS: [(&str, AddOptions); 10] = [
     ("resume", NamedPods::augment_args),
     ("rm", RemovePods::augment_args),
     ("run", Run::augment_args),
-    ("suspend", NamedPods::augment_args),
+    ("suspend", super::Suspend::augment_args),
 ];
 
 /// Returns `None` for other commands, for errors and for help, which need the full definition.

@@ -20,7 +20,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Get started", "cluster doctor dev context login logout whoami ui"),
     (
         "Containers",
-        "run ps stop start restart suspend resume extend reset snapshot fork egress kill rm gc inspect build image volume serve mcp",
+        "run ps stop start restart suspend resume move extend reset snapshot fork egress kill rm gc inspect build image volume serve mcp",
     ),
     (
         "Objects",

@@ -16,6 +16,9 @@ pub struct Lifetime {
     /// Suspend the pod after this long without use; any use wakes it
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub idle: Option<u32>,
+    /// Hibernate an idle pod after it has been suspended this long, if its node can; or `never` [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = seconds_or_never, requires = "idle")]
+    pub hibernate_after: Option<u32>,
     /// Delete the pod when this command exits, or TIME after it crashes or loses its connection
     /// [default: 15s]
     #[arg(
@@ -31,6 +34,11 @@ pub struct Lifetime {
     /// Recreate the pod, without its files, this long after its node is lost or has evicted it [default: it stays failed]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub recreate_after: Option<u32>,
+}
+
+/// Parses a duration, or `never` as 0.
+fn seconds_or_never(text: &str) -> Result<u32, String> {
+    if text == "never" { Ok(0) } else { seconds(text) }
 }
 
 /// The action to take when a pod expires.
@@ -55,6 +63,30 @@ pub struct Extend {
     /// Set the expiry to exactly that time, even if it is sooner or the pod has no expiry yet
     #[arg(long)]
     pub exact: bool,
+}
+
+/// The arguments of `bossctl suspend`.
+#[derive(Debug, Clone, Args)]
+pub struct Suspend {
+    /// The pods
+    #[command(flatten)]
+    pub pods: NamedPods,
+    /// Save the memory to disk, and free the CPU and memory requests; any use wakes the pod
+    #[arg(long)]
+    pub hibernate: bool,
+    /// Store the hibernated pod in the cluster's bucket, now and in future, so that it wakes on any node
+    #[arg(long, requires = "hibernate")]
+    pub bucket: bool,
+}
+
+/// The arguments of `bossctl move`.
+#[derive(Debug, Clone, Args)]
+pub struct Move {
+    /// The pod
+    pub pod: String,
+    /// The new node [default: the scheduler chooses one]
+    #[arg(long, value_name = "NODE", value_parser = super::not_blank)]
+    pub to: Option<String>,
 }
 
 /// The pods to suspend, resume or reset.

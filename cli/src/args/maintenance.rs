@@ -37,7 +37,7 @@ pub struct Drain {
     /// The nodes, and the dry-run mode
     #[command(flatten)]
     pub cordon: Cordon,
-    /// Also delete pods that no controller will replace
+    /// Also delete pods that no controller will replace, and that cannot be moved
     #[arg(long)]
     pub force: bool,
     /// Ignore the pods of DaemonSets, which would be recreated at once
@@ -46,6 +46,9 @@ pub struct Drain {
     /// Also delete pods whose local data, such as emptyDir, is lost with them
     #[arg(long)]
     pub delete_emptydir_data: bool,
+    /// Also move the PersistentVolumeClaims of evicted pods, and unused ones, to other nodes
+    #[arg(long)]
+    pub move_volumes: bool,
     /// Delete the pods without checking their disruption budgets
     #[arg(long)]
     pub disable_eviction: bool,

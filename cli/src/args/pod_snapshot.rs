@@ -44,9 +44,15 @@ pub struct CreateSnapshot {
     /// Number of nodes that store a copy [default: 2]
     #[arg(long, value_name = "NUMBER")]
     pub replicas: Option<u32>,
+    /// Store a copy in the cluster's bucket too
+    #[arg(long)]
+    pub bucket: bool,
     /// Delete the snapshot after this time, once no pod uses it
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub expires: Option<Duration>,
+    /// Also save the memory of a container, so that pods continue with its processes
+    #[arg(long)]
+    pub memory: bool,
     /// Return once pods can start from it, before it is durable
     #[arg(long)]
     pub no_wait: bool,
@@ -60,6 +66,9 @@ pub struct Fork {
     /// Number of copies
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     pub count: usize,
+    /// Also copy the memory of a container, so that the copies continue with its processes
+    #[arg(long)]
+    pub memory: bool,
     /// Do not wait until the copies have started
     #[arg(long)]
     pub no_wait: bool,

@@ -1,7 +1,8 @@
-//! `bossctl drain`: takes a node out of service. A pod whose loss would be permanent is deleted
-//! only with an explicit option.
+//! `bossctl drain`: takes a node out of service. A pod whose loss would be permanent is moved, or
+//! deleted only with an explicit option.
 
 mod evict;
+mod moves;
 mod replacements;
 mod snapshots;
 
@@ -29,21 +30,32 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
     cordon::run(&args.cordon, session, Scheduling::Disabled).await?;
     let mut nodes = Vec::new();
     let mut to_evict = Vec::new();
+    let mut to_move = Vec::new();
     for node in &args.cordon.nodes {
         let node = target::named(Kind::Node, node)?;
-        to_evict.extend(pods_to_delete(&node, args, session).await?);
+        let (movable, others) =
+            moves::partition(&node, list_pods(&node, session).await?, session).await;
+        to_evict.extend(pods_to_delete(&node, &others, args)?);
+        to_move.extend(movable);
         nodes.push(node);
     }
-    let claims = Box::pin(session.client.claim_warnings(&nodes, &to_evict));
-    for warning in terminal::with_spinner("querying", claims).await {
-        terminal::note(&format!("warning: {warning}"));
-    }
-    let replacements = Replacements::for_evicted(&to_evict, session).await;
     // An explicit --timeout limits the wait too, as it does for delete.
     let timeout = session.timeout_given.unwrap_or(args.wait_timeout).min(args.wait_timeout);
     let deadline = SystemClock.monotonic() + timeout;
+    let unmoved = Box::pin(moves::move_pods(to_move, args, deadline, session)).await?;
+    to_evict.extend(pods_to_delete(&nodes.join(", "), &unmoved, args)?);
+    if !args.move_volumes {
+        let claims = Box::pin(session.client.claim_warnings(&nodes, &to_evict));
+        for warning in terminal::with_spinner("querying", claims).await {
+            terminal::note(&format!("warning: {warning}"));
+        }
+    }
+    let replacements = Replacements::for_evicted(&to_evict, session).await;
     if let Some(exit) = evict::evict_all(&to_evict, args, deadline, session).await {
         return Ok(exit);
+    }
+    if args.move_volumes {
+        Box::pin(moves::move_claims(&nodes, args, deadline, session)).await?;
     }
     if !args.cordon.dry_run.is_enabled() {
         replacements.wait(deadline, session).await?;
@@ -62,17 +74,21 @@ fn key_of(pod: &v1::Pod) -> Key {
     Key::new(Kind::Pod, metadata.namespace, metadata.name)
 }
 
-async fn pods_to_delete(
-    node: &str,
-    args: &args::Drain,
-    session: &Session,
-) -> Result<Vec<v1::Pod>, Failure> {
+async fn list_pods(node: &str, session: &Session) -> Result<Vec<v1::Pod>, Failure> {
     let action = format!("cannot drain nodes/{node}");
     let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={node}"));
     let listed = terminal::with_spinner("querying", session.client.list(&query)).await;
     let listed = listed.map_err(|error| Failure::from_client(&*action, &error))?;
-    let pods = listed.objects.iter().filter_map(v1::Pod::from_object);
-    let decisions: Vec<_> = pods.map(|pod| (pod, decide(pod, args))).collect();
+    Ok(listed.objects.iter().filter_map(v1::Pod::from_object).cloned().collect())
+}
+
+fn pods_to_delete(
+    node: &str,
+    pods: &[v1::Pod],
+    args: &args::Drain,
+) -> Result<Vec<v1::Pod>, Failure> {
+    let action = format!("cannot drain nodes/{node}");
+    let decisions: Vec<_> = pods.iter().map(|pod| (pod, decide(pod, args))).collect();
     match missing_options(&decisions) {
         Some(reason) => Err(Failure::new(Exit::Conflict, action, reason).with_hint(
             if args.cordon.dry_run.is_enabled() {

@@ -71,7 +71,7 @@ fn unused_since(pod: &v1::Pod) -> Option<u64> {
     let status = pod.status.as_ref()?;
     let phase = PodPhase::of(pod);
     let has_ended = match RunState::of(spec).ok()? {
-        RunState::Suspended => false,
+        RunState::Suspended | RunState::Hibernated => false,
         RunState::Stopped if phase == PodPhase::Pending => status.reason == "Stopped",
         _ => phase.is_terminal(),
     };

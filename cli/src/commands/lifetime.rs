@@ -1,10 +1,11 @@
-//! `bossctl extend`, `suspend`, `resume` and `reset`, and the messages of `run` and `wait` about a
+//! `bossctl extend`, `suspend`, `resume`, `move` and `reset`, and the messages of `run` and `wait` about a
 //! pod's lifetime.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use boss_client::{Sandbox, sandbox::Error};
 use boss_proto::{
+    hibernation::Location,
     lifetime::{self, ExpiryAction, InfrastructureFailure, RecoveryPolicy},
     v1,
 };
@@ -20,6 +21,8 @@ use crate::{
 
 /// The time that a reset pod has to start. Its image may have to be pulled on another node.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The default of `--hibernate-after`. It is long, because hibernation ends a pod's connections.
+const HIBERNATE_AFTER_SECONDS: u32 = 3_600;
 /// The time that the pod's status gets to reflect the exit of a program.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,8 +55,33 @@ pub(super) async fn extend(args: &args::Extend, session: &Session) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-pub(super) async fn suspend(args: &args::NamedPods, session: &Session) -> Result<Exit, Failure> {
-    for_each_pod("suspend", args, session, async |sandbox: &Sandbox| sandbox.suspend().await).await
+pub(super) async fn suspend(args: &args::Suspend, session: &Session) -> Result<Exit, Failure> {
+    let suspend = async |sandbox: &Sandbox| {
+        if args.hibernate {
+            sandbox.hibernate(args.bucket.then_some(Location::Bucket)).await.map(drop)
+        } else {
+            sandbox.suspend().await
+        }
+    };
+    for_each_pod(if args.hibernate { "hibernate" } else { "suspend" }, &args.pods, session, suspend)
+        .await
+}
+
+pub(super) async fn move_pod(args: &args::Move, session: &Session) -> Result<Exit, Failure> {
+    let sandbox = find(&args.pod, session).await?;
+    let key = sandbox.key();
+    let moved = terminal::with_spinner(
+        &format!("moving {key}"),
+        Box::pin(sandbox.move_to(args.to.as_deref())),
+    )
+    .await;
+    let pod = moved.map_err(|error| Failure::from_sandbox(format!("cannot move {key}"), &error))?;
+    terminal::print(&format!(
+        "pods/{} moved to {}\n",
+        key.name,
+        pod.spec.unwrap_or_default().node_name
+    ));
+    Ok(Exit::Ok)
 }
 
 pub(super) async fn resume(args: &args::NamedPods, session: &Session) -> Result<Exit, Failure> {
@@ -108,7 +136,11 @@ pub(super) fn apply(args: &args::Lifetime, spec: &mut v1::PodSpec) {
     let action = action.map(|action| action.to_string()).unwrap_or_default();
     spec.expiry =
         args.expires.map(|after_seconds| v1::Expiry { expires_at: None, after_seconds, action });
-    spec.idle = args.idle.map(|after_seconds| v1::IdlePolicy { after_seconds, cpu: String::new() });
+    spec.idle = args.idle.map(|after_seconds| v1::IdlePolicy {
+        after_seconds,
+        cpu: String::new(),
+        hibernate_after_seconds: args.hibernate_after.unwrap_or(HIBERNATE_AFTER_SECONDS),
+    });
     spec.recovery = args.recreate_after.map(|seconds| v1::Recovery {
         policy: RecoveryPolicy::Recreate.to_string(),
         after_seconds: Some(seconds),

@@ -54,8 +54,10 @@ async fn create(args: &args::CreateSnapshot, session: &Session) -> Result<Exit, 
     let key = Key::new(Kind::PodSnapshot, &*sandbox.key().namespace, &*args.name);
     let options = SnapshotOptions {
         replicas: args.replicas,
+        location: args.bucket.then_some(boss_proto::storage_snapshots::Location::Bucket),
         ttl: args.expires,
         no_wait: args.no_wait,
+        memory: args.memory,
         ..SnapshotOptions::default()
     };
     let creating = Box::pin(sandbox.snapshot(&args.name, options));
@@ -63,7 +65,10 @@ async fn create(args: &args::CreateSnapshot, session: &Session) -> Result<Exit, 
     let snapshot = result.map_err(|error| {
         Failure::from_sandbox(format!("cannot take a snapshot of {}", sandbox.key()), &error)
     })?;
-    let copies = snapshot.status.as_ref().map_or(0, |status| status.nodes.len());
+    let copies = snapshot
+        .status
+        .as_ref()
+        .map_or(0, |status| status.nodes.len() + usize::from(status.in_bucket));
     if Phase::of(&snapshot) == Phase::Ready && copies == 1 && args.replicas != Some(1) {
         terminal::note(
             "warning: no other node can store a copy: the snapshot is lost with its node",
@@ -124,7 +129,9 @@ pub(super) fn merge_docker_configs(configs: &[Vec<u8>]) -> Vec<u8> {
 pub(super) async fn fork(args: &args::Fork, session: &Session) -> Result<Exit, Failure> {
     let source = find(&args.pod, session).await?;
     let action = format!("cannot fork {}", source.key());
-    let forks = terminal::with_spinner("forking", Box::pin(source.fork(args.count))).await;
+    let options = boss_client::sandbox::ForkOptions { memory: args.memory, ..Default::default() };
+    let forks =
+        terminal::with_spinner("forking", Box::pin(source.fork_with(args.count, &options))).await;
     let forks = forks.map_err(|error| Failure::from_sandbox(action, &error))?;
     // Print the names first, because the forks exist even if the wait fails or is interrupted.
     forks.iter().for_each(|fork| terminal::print(&format!("{}\n", fork.key().name)));

@@ -118,6 +118,7 @@ impl State {
         let reason = pod.status.as_ref().map_or("", |status| &status.reason);
         match PodPhase::of(pod) {
             PodPhase::Pending if reason == "Stopped" => Self::Stopped,
+            PodPhase::Pending if boss_proto::hibernation::summary(pod).is_some() => Self::Running,
             PodPhase::Pending => Self::Pending,
             PodPhase::Running => Self::Running,
             PodPhase::Succeeded | PodPhase::Failed => Self::Exited,
@@ -182,6 +183,9 @@ fn status(pod: &v1::Pod, now: u64) -> String {
     let suffix = boss_kubernetes::columns::pod::failure_or_suspension(pod)
         .map(|reason| format!(" ({reason})"))
         .unwrap_or_default();
+    if let Some(summary) = boss_proto::hibernation::summary(pod) {
+        return summary.to_owned();
+    }
     let text = match (State::from_pod(pod), state.running, state.terminated) {
         (State::Running, Some(running), _) => {
             format!("Up {}", ago(running.started_at.map(|time| time.seconds)))

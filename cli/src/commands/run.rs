@@ -169,7 +169,19 @@ async fn create_with_pull_secret<'a>(
 ) -> Result<NewPod<'a>, Failure> {
     let pull_secret = PullSecret::create(&mut pod, session).await?;
     let created = Sandbox::create_as(&session.client, with_namespace(&pod, session), FIELD_MANAGER);
-    let created = terminal::with_spinner("writing", created).await;
+    let mut created = terminal::with_spinner("writing", created).await;
+    // The default of --hibernate-after must not make --idle fail while the servers are being upgraded.
+    let is_too_new = created.as_ref().is_err_and(|error| {
+        error.api().is_some_and(|error| error.detail().reason == "UPGRADE_PENDING")
+    });
+    if let Some(idle) = pod.spec.as_mut().and_then(|spec| spec.idle.as_mut())
+        && is_too_new
+        && args.lifetime.hibernate_after.is_none()
+    {
+        idle.hibernate_after_seconds = 0;
+        created =
+            Sandbox::create_as(&session.client, with_namespace(&pod, session), FIELD_MANAGER).await;
+    }
     match (pull_secret, created.as_ref().ok().and_then(Sandbox::origin)) {
         (Some(pull_secret), Some(created)) => {
             pull_secret.set_owner(&created.clone().into_object(), session).await

@@ -54,6 +54,8 @@ pub struct CommandStream {
     is_finished: bool,
     /// Whether this stream started the command, which then waits for it.
     is_starter: bool,
+    /// Whether the next connection continues one that was interrupted.
+    was_interrupted: bool,
 }
 
 impl CommandOutput {
@@ -80,14 +82,18 @@ impl CommandStream {
             offset: 0,
             responses,
             is_starter: true,
+            was_interrupted: false,
             pending: None,
             is_finished: false,
         })
     }
 
     pub(super) async fn follow(handle: CommandHandle, offset: u64) -> Result<Self, Error> {
-        let (record, responses) =
-            connect(&handle, OpenRequest::Follow { offset, is_starter: false }).await?;
+        let (record, responses) = connect(
+            &handle,
+            OpenRequest::Follow { offset, is_starter: false, is_reconnect: false },
+        )
+        .await?;
         let offset = offset.min(record.output_bytes);
         let responses = Some(responses);
         Ok(Self {
@@ -96,6 +102,7 @@ impl CommandStream {
             offset,
             responses,
             is_starter: false,
+            was_interrupted: false,
             pending: None,
             is_finished: false,
         })
@@ -185,11 +192,14 @@ impl CommandStream {
     /// Processes one response, or reconnects if disconnected.
     async fn receive(&mut self) -> Result<(), Error> {
         let Some(responses) = &mut self.responses else {
-            let (record, responses) = connect(
-                &self.handle,
-                OpenRequest::Follow { offset: self.offset, is_starter: self.is_starter },
-            )
-            .await?;
+            let request = OpenRequest::Follow {
+                offset: self.offset,
+                is_starter: self.is_starter,
+                is_reconnect: self.was_interrupted,
+            };
+            let connected = connect(&self.handle, request).await;
+            self.was_interrupted = false;
+            let (record, responses) = connected?;
             (self.record, self.responses) = (record, Some(responses));
             return Ok(());
         };
@@ -202,6 +212,7 @@ impl CommandStream {
             // An expired credential may have been renewed, so reconnect in that case too.
             Err(cause) => {
                 self.responses = None;
+                self.was_interrupted = true;
                 self.handle.sandbox.report_progress(Progress::Interrupted(&cause));
                 if !Error::from(cause.clone()).is_transient()
                     && !matches!(cause, ApiError::Unauthenticated(_))
@@ -222,6 +233,7 @@ enum OpenRequest {
     Follow {
         offset: u64,
         is_starter: bool,
+        is_reconnect: bool,
     },
 }
 
@@ -278,13 +290,16 @@ async fn open(
             };
             api.open_stream(v1::StartCommandRequest::clone(request), send).await?
         }
-        &OpenRequest::Follow { offset, is_starter } => {
+        &OpenRequest::Follow { offset, is_starter, is_reconnect } => {
             let target = Some(handle.sandbox.target());
             let id = handle.id.clone();
             let send =
                 |connection, request| async move { client(connection).follow(request).await };
-            api.open_stream(v1::FollowCommandRequest { target, id, offset, is_starter }, send)
-                .await?
+            api.open_stream(
+                v1::FollowCommandRequest { target, id, offset, is_starter, is_reconnect },
+                send,
+            )
+            .await?
         }
     });
     match read_response(&mut responses).await? {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use boss_proto::{
+    hibernation::Availability,
     intent::{PodPhase, RunState, SandboxState},
     lifetime::{self, RESUME_FAILED, SUSPEND_FAILED, Suspension},
     snapshots::is_restoring,
@@ -41,7 +42,7 @@ impl Sandbox {
         .await
     }
 
-    /// Resumes a suspended pod, or wakes an idle one, and waits until it runs. Returns whether it was suspended.
+    /// Resumes a suspended pod, or wakes an idle or hibernated one, and waits until it runs. Returns whether it was suspended.
     ///
     /// # Errors
     /// The cluster rejects the request while the pod's CPU request does not fit its node or its
@@ -50,6 +51,9 @@ impl Sandbox {
         Box::pin(async move {
             let pod = self.pod().await?;
             check_alive(&pod)?;
+            if Availability::of(&pod) != Availability::Available {
+                return Box::pin(self.wake()).await.map(|_| true);
+            }
             let is_requested = pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Suspended));
             let patch = match (is_requested, is_suspended(&pod)) {
                 (true, _) => json!({ "spec": { "runState": "Running" } }),
@@ -115,7 +119,11 @@ impl Sandbox {
     pub async fn set_idle(&self, idle: Option<v1::IdlePolicy>) -> Result<v1::Pod, Error> {
         self.patch_spec_field(
             "idle",
-            idle.map(|policy| json!({ "afterSeconds": policy.after_seconds, "cpu": policy.cpu })),
+            idle.map(|policy| {
+                // Older servers accept the removal of a field that they do not know, but not a value.
+                let hibernate_after = Some(policy.hibernate_after_seconds).filter(|seconds| *seconds > 0);
+                json!({ "afterSeconds": policy.after_seconds, "cpu": policy.cpu, "hibernateAfterSeconds": hibernate_after })
+            }),
         )
         .await
     }

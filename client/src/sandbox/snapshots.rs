@@ -37,6 +37,8 @@ pub struct ForkOptions {
     pub expiry: Option<v1::Expiry>,
     /// Overrides the source's idle policy.
     pub idle: Option<v1::IdlePolicy>,
+    /// The forks continue with the source's processes. Those of a VM always do.
+    pub memory: bool,
 }
 
 /// Options for taking a snapshot.
@@ -44,12 +46,16 @@ pub struct ForkOptions {
 pub struct SnapshotOptions {
     /// The number of nodes that store a copy. Defaults to two.
     pub replicas: Option<u32>,
+    /// Whether the cluster's bucket stores a copy too. Defaults to the servers' setting.
+    pub location: Option<boss_proto::storage_snapshots::Location>,
     /// The time after which the snapshot is deleted, once no pod uses it.
     pub ttl: Option<Duration>,
     /// The labels of the PodSnapshot.
     pub labels: BTreeMap<String, String>,
     /// Returns as soon as pods can start from the snapshot, before it is acknowledged.
     pub no_wait: bool,
+    /// Includes the memory, so that pods continue with the processes. A snapshot of a VM always does.
+    pub memory: bool,
     /// How long to wait. Defaults to ten minutes. The cluster continues the snapshot after a
     /// timeout.
     pub timeout: Option<Duration>,
@@ -63,14 +69,17 @@ impl Sandbox {
         name: &str,
         options: SnapshotOptions,
     ) -> Result<v1::PodSnapshot, Error> {
-        let SnapshotOptions { replicas, ttl, labels, no_wait, timeout } = options;
+        let SnapshotOptions { replicas, location, ttl, labels, no_wait, memory, timeout } = options;
         let namespace = self.key.namespace.clone();
+        let snapshot_name = name;
         let name = name.to_owned();
         let spec = v1::PodSnapshotSpec {
             pod_name: self.key.name.clone(),
             pod_uid: self.uid.as_ref().map(ToString::to_string).unwrap_or_default(),
             container: self.container.clone(),
             replicas,
+            memory,
+            location: location.map(|location| location.to_string()).unwrap_or_default(),
             ttl_seconds: ttl.map(|ttl| u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX)),
             ..Default::default()
         };
@@ -80,7 +89,13 @@ impl Sandbox {
         let write = WriteOptions { dry_run: false, field_manager: self.field_manager.clone() };
         let capture = async {
             let created = self.client.create_with(new.into_object(), &write).await?;
-            self.await_snapshot(into_snapshot(created)?, no_wait).await
+            let created = into_snapshot(created)?;
+            if memory && !created.spec.iter().any(|spec| spec.memory) {
+                let key = Key::new(Kind::PodSnapshot, &*self.key.namespace, snapshot_name);
+                self.client.delete(&key, &DeleteOptions::default()).await?;
+                return Err(memory_unsupported());
+            }
+            self.await_snapshot(created, no_wait).await
         };
         let timeout_message = |waited| {
             format!(
@@ -157,6 +172,7 @@ impl Sandbox {
                 owner_references: options.owners.clone(),
                 expiry: options.expiry.clone(),
                 idle: options.idle.clone(),
+                memory: options.memory,
                 field_manager: self.field_manager.clone(),
             };
             let send = |channel, request| async move {
@@ -168,7 +184,14 @@ impl Sandbox {
                 Err(error) => return Err(self.explain_snapshot_error(error.into()).await),
             };
             self.client.observe_revision(response.revision);
-            Ok(response.pods.into_iter().map(|pod| self.for_pod(pod)).collect())
+            let forks: Vec<_> = response.pods.into_iter().map(|pod| self.for_pod(pod)).collect();
+            if options.memory && !response.memory {
+                for fork in forks {
+                    fork.remove(Some(0)).await?;
+                }
+                return Err(memory_unsupported());
+            }
+            Ok(forks)
         })
         .await
     }
@@ -181,8 +204,8 @@ impl Sandbox {
         }
     }
 
-    /// Returns a client with the deadlines of a fork or a restore.
-    async fn operation_client(&self) -> Result<Client, Error> {
+    /// Returns a client with the deadlines of an operation that has several steps.
+    pub(super) async fn operation_client(&self) -> Result<Client, Error> {
         // This reports an unreachable cluster within the usual deadline.
         let deadlines = self.client.refresh_revision().await?;
         let timeout = OPERATION_TIMEOUT;
@@ -235,6 +258,11 @@ impl Sandbox {
         let _ = self.client.delete(&key, &options).await;
         Err(precondition_error(snapshot.status.unwrap_or_default().message))
     }
+}
+
+/// An older server drops the field, and would lose the processes without saying so.
+fn memory_unsupported() -> Error {
+    precondition_error("the server is too old to save the memory: upgrade it".to_owned())
 }
 
 fn into_snapshot(object: v1::Object) -> Result<v1::PodSnapshot, Error> {

@@ -1,7 +1,7 @@
 //! Interprets a pod's status for callers that wait for it to start, become ready or exit. Pure.
 
 use boss_proto::{
-    annotations,
+    annotations, hibernation,
     intent::{PodPhase, RunState, SandboxState},
     snapshots::is_restoring,
     start_failure::{StartFailureKind, termination},
@@ -47,8 +47,12 @@ impl Stage {
             return Self::Waiting("it is being restored".to_owned());
         }
         let status = pod.status.clone().unwrap_or_default();
-        if let Some(Ok(state @ (RunState::Stopped | RunState::Suspended))) =
-            pod.spec.as_ref().map(RunState::of)
+        let state = hibernation::lasting_run_state(pod);
+        if state == Some(RunState::Hibernated) && !hibernation::is_paused(pod) {
+            return Self::Reached;
+        }
+        if let Some(state @ (RunState::Stopped | RunState::Suspended | RunState::Hibernated)) =
+            state
         {
             let message = format!("it is {}", state.as_str().to_lowercase());
             return Self::Unreachable(NotStarted {

@@ -65,9 +65,9 @@ impl Status {
         let run_state = pod.spec.as_ref().map_or("", |spec| &spec.run_state);
         if PodPhase::of(pod).is_terminal() {
             Self::Exited
-        } else if run_state == RunState::Suspended.as_str() {
+        } else if boss_proto::hibernation::is_paused(pod) {
             Self::Paused
-        } else if is_running {
+        } else if is_running || boss_proto::hibernation::summary(pod).is_some() {
             Self::Running
         } else if last_exit(pod).is_none() {
             Self::Created

@@ -83,7 +83,7 @@ fn fill(
     spec.expiry = seconds("lifetime", &form.lifetime)?
         .map(|after_seconds| v1::Expiry { after_seconds, ..v1::Expiry::default() });
     spec.idle = seconds("idle", &form.idle)?
-        .map(|after_seconds| v1::IdlePolicy { after_seconds, cpu: String::new() });
+        .map(|after_seconds| v1::IdlePolicy { after_seconds, ..Default::default() });
     let Some(container) = spec.containers.first_mut() else { return Ok(()) };
     let words: Vec<String> = form.command.iter().map(|word| escape_literal(word)).collect();
     // The default command of most base images is a shell, which exits without input.

@@ -28,7 +28,7 @@ pub(super) fn health(pod: &v1::Pod) -> Health {
         ..Health::new(Tone::Busy, label)
     };
     match state.as_str() {
-        "Succeeded" | "Stopped" | "Suspended" | "Idle" | "Expired" => {
+        "Succeeded" | "Stopped" | "Suspended" | "Hibernated" | "Idle" | "Expired" => {
             Health::new(Tone::Idle, &state)
         }
         "Running" if is_unready => pending("Not ready"),
@@ -99,6 +99,7 @@ fn problem(pod: &v1::Pod) -> Option<String> {
         PodPhase::Succeeded => None,
         PodPhase::Pending if status.reason == "Stopped" => None,
         PodPhase::Running if boss_proto::lifetime::suspension(pod).is_some() => None,
+        PodPhase::Pending | PodPhase::Running if boss_proto::hibernation::is_requested(pod) => None,
         PodPhase::Pending if status.reason == "Unschedulable" => reported,
         PodPhase::Pending | PodPhase::Running => blocking::trouble(pod),
     }

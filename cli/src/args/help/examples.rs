@@ -50,7 +50,17 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     ("fork", &[("Start ten copies of a pod", "agent --count 10")]),
-    ("suspend", &[("Freeze a pod until it is resumed", "agent")]),
+    (
+        "suspend",
+        &[
+            ("Freeze a pod until it is resumed", "agent"),
+            ("Save it to disk until it is used", "--hibernate agent"),
+        ],
+    ),
+    (
+        "move",
+        &[("Move a pod to the best other node", "agent"), ("Choose the node", "agent --to node-2")],
+    ),
     ("resume", &[("Let a suspended pod run again", "agent")]),
     (
         "extend",
@@ -264,6 +274,8 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "volume",
         &[
+            ("Take a snapshot of a claim", "snapshot data before-upgrade"),
+            ("Restore it into a new claim", "restore --snapshot before-upgrade --claim old-data"),
             ("List the volumes of deleted claims", "ls -A"),
             ("Restore the volume of a deleted claim", "restore data-db-0"),
         ],

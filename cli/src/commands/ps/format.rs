@@ -1,6 +1,6 @@
 //! The fields of a pod under Docker's names, for `ps --format` and `inspect --format`.
 
-use boss_proto::{intent::RunState, v1};
+use boss_proto::v1;
 use serde_json::{Value, json};
 
 use super::{State, metadata, row};
@@ -44,9 +44,8 @@ fn summary(pod: &v1::Pod, now: u64) -> Value {
 }
 
 fn state(pod: &v1::Pod) -> &'static str {
-    let is_suspended = pod.spec.iter().any(|spec| spec.run_state == RunState::Suspended.as_str());
     match State::from_pod(pod) {
-        State::Running if is_suspended => "paused",
+        State::Running if boss_proto::hibernation::is_paused(pod) => "paused",
         State::Stopped => "exited",
         state => state.as_str(),
     }

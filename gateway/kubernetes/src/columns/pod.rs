@@ -93,6 +93,9 @@ pub fn state(pod: &v1::Pod) -> String {
     {
         return failure_or_suspension(pod).unwrap_or("Stopped").to_owned();
     }
+    if let Some(summary) = boss_proto::hibernation::summary(pod) {
+        return summary.to_owned();
+    }
     if let Some(cause) = lifetime::suspension(pod) {
         return cause.to_string();
     }

@@ -88,7 +88,7 @@ impl E2bSandbox {
     }
 
     fn run_state(&self) -> RunState {
-        self.pod.spec.as_ref().and_then(|spec| RunState::of(spec).ok()).unwrap_or(RunState::Running)
+        boss_proto::hibernation::lasting_run_state(&self.pod).unwrap_or(RunState::Running)
     }
 
     fn state(&self) -> &'static str {
@@ -286,7 +286,11 @@ pub(super) async fn pause(call: &RestRequest, id: &str, body: Body) -> Reply {
     }
     let paused = match memory {
         Some(false) => found.sandbox.stop(None).await,
-        _ => found.sandbox.suspend().await,
+        _ => match found.sandbox.hibernate(None).await {
+            // A suspended sandbox keeps its processes too, only not on disk.
+            Err(error) if is_refused(&error) => found.sandbox.suspend().await,
+            hibernated => hibernated.map(drop),
+        },
     };
     if paused.is_err() && expiry.is_some() {
         found.sandbox.set_expiry(expiry).await?;
@@ -311,7 +315,8 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
             found.set_timeout(lifetime::EXPIRY_SECONDS_MAX).await?;
         }
     }
-    if previous == RunState::Suspended && memory == Some(false) {
+    let has_memory = matches!(previous, RunState::Suspended | RunState::Hibernated);
+    if has_memory && memory == Some(false) {
         sandbox.stop(None).await?;
     }
     if previous == RunState::Running {
@@ -320,7 +325,7 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
             sandbox.resume().await?;
         }
         sandbox.extend(Duration::from_secs(seconds.into())).await?;
-    } else if previous == RunState::Suspended && memory != Some(false) {
+    } else if has_memory && memory != Some(false) {
         sandbox.resume().await?;
         found.set_timeout(seconds).await?;
     } else {
@@ -340,7 +345,17 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
     }
     let seconds = create::lifetime_seconds(timeout)?;
     let source = find(call, id).await?;
-    let forks = source.sandbox.fork_with(count, &fork_options(&source.pod, seconds)).await?;
+    let options = fork_options(&source.pod, seconds);
+    let forks = match source
+        .sandbox
+        .fork_with(count, &ForkOptions { memory: true, ..options.clone() })
+        .await
+    {
+        Err(error) if lacks_memory_snapshots(&error) => {
+            source.sandbox.fork_with(count, &options).await?
+        }
+        forks => forks?,
+    };
     let guards: Vec<_> =
         forks.iter().map(|fork| PodGuard::new(fork.clone(), call.api.tasks())).collect();
     source.record.network.change_owners(call, &forks, None).await?;
@@ -353,6 +368,22 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
             }
         });
     Ok(body::reply(StatusCode::CREATED, &results.collect::<Vec<_>>()))
+}
+
+fn is_refused(error: &Error) -> bool {
+    matches!(
+        error.api(),
+        Some(boss_client::Error::Invalid { .. } | boss_client::Error::Precondition(_))
+    )
+}
+
+/// Whether the sandbox's node or the cluster cannot save memory at all. A checkpoint that fails is
+/// reported instead, because the copy would silently lack the processes.
+pub(super) fn lacks_memory_snapshots(error: &Error) -> bool {
+    error.api().is_some_and(|error| {
+        let text = error.to_string();
+        text.contains("spec.memory") || text.contains("too old to save the memory")
+    })
 }
 
 /// Gives forks their own timeout, and the public ports of their source.

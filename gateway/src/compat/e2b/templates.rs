@@ -145,7 +145,12 @@ async fn publish(
         ttl: Some(std::time::Duration::from_secs(3_600)),
         ..Default::default()
     };
-    sandbox.snapshot(&id, options).await?;
+    match sandbox.snapshot(&id, SnapshotOptions { memory: true, ..options.clone() }).await {
+        Err(error) if super::sandboxes::lacks_memory_snapshots(&error) => {
+            sandbox.snapshot(&id, options).await?
+        }
+        snapshot => snapshot?,
+    };
     let annotation = serde_json::to_string(published).expect("the template is serializable");
     let finalize_patch = json!({ "metadata": { "annotations": { METADATA_ANNOTATION: annotation } }, "spec": { "ttlSeconds": null } });
     patch(call, &id, &finalize_patch).await?;

@@ -3,7 +3,7 @@
 //! An infra component is a named TCP port of a container, and is ready when that container is.
 
 use boss_proto::{
-    intent::{PodPhase, RunState},
+    intent::PodPhase,
     lifetime::{self, RECOVERY_SECONDS_DEFAULT, RecoveryPolicy, Suspension},
     v1,
 };
@@ -66,7 +66,7 @@ pub(super) fn sandbox(pod: &v1::Pod) -> SandboxInfo {
 }
 
 fn runtime_state(pod: &v1::Pod) -> &'static str {
-    let is_suspended = pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Suspended));
+    let is_suspended = boss_proto::hibernation::is_paused(pod);
     match pod::phase(pod) {
         "Terminating" => "Draining",
         "Lost" => "Unavailable",

@@ -1,0 +1,119 @@
+//! Moves the sandboxes and claims of drained nodes to other nodes.
+
+use std::time::Duration;
+
+use boss_base::clock::{Clock, SystemClock};
+use boss_client::{Query, drain::is_movable};
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{Node, PersistentVolumeClaim, Pod},
+};
+use futures_util::{StreamExt, stream};
+
+use super::key_of;
+use crate::{
+    args,
+    failure::{Exit, Failure},
+    output,
+    session::Session,
+    terminal,
+};
+
+/// More moves at once would lengthen the pause of each.
+const CONCURRENT_MOVES_MAX: usize = 4;
+
+/// Splits the pods of a node into those that a drain tries to move, and the others.
+pub(super) async fn partition(
+    node: &str,
+    pods: Vec<Pod>,
+    session: &Session,
+) -> (Vec<Pod>, Vec<Pod>) {
+    let object = session.client.get(&Key::cluster(Kind::Node, node)).await.ok();
+    let node = object.as_ref().and_then(Node::from_object);
+    pods.into_iter().partition(|pod| node.is_some_and(|node| is_movable(pod, node)))
+}
+
+/// Moves the pods, and returns those that stay. `deadline` is on the monotonic clock.
+pub(super) async fn move_pods(
+    pods: Vec<Pod>,
+    args: &args::Drain,
+    deadline: Duration,
+    session: &Session,
+) -> Result<Vec<Pod>, Failure> {
+    let move_pod = |pod: Pod| async move {
+        let name = key_of(&pod).name;
+        if args.cordon.dry_run.is_enabled() {
+            terminal::print(&format!("pods/{name} moved{}\n", args.cordon.dry_run.suffix()));
+            return None;
+        }
+        match session.sandbox_of(&pod).move_to(None).await {
+            Ok(moved) => {
+                terminal::print(&format!(
+                    "pods/{name} moved to {}\n",
+                    moved.spec.unwrap_or_default().node_name
+                ));
+                None
+            }
+            Err(error) => {
+                terminal::note(&output::clean(&format!(
+                    "warning: cannot move {}: {error}",
+                    key_of(&pod)
+                )));
+                Some(pod)
+            }
+        }
+    };
+    let moves =
+        stream::iter(pods).map(move_pod).buffer_unordered(CONCURRENT_MOVES_MAX).collect::<Vec<_>>();
+    Ok(before(deadline, "moving sandboxes", moves).await?.into_iter().flatten().collect())
+}
+
+/// Moves the claims that are still on the nodes.
+pub(super) async fn move_claims(
+    nodes: &[String],
+    args: &args::Drain,
+    deadline: Duration,
+    session: &Session,
+) -> Result<(), Failure> {
+    let listed = session.client.list(&Query::all(Kind::PersistentVolumeClaim)).await;
+    let listed = listed.map_err(|error| Failure::from_client("cannot list the claims", &error))?;
+    let claims = listed.objects.iter().filter_map(PersistentVolumeClaim::from_object);
+    for claim in
+        claims.filter(|claim| claim.status.iter().any(|status| nodes.contains(&status.node_name)))
+    {
+        let metadata = claim.metadata.clone().unwrap_or_default();
+        let subject = format!("persistentvolumeclaims/{}", metadata.name);
+        if args.cordon.dry_run.is_enabled() {
+            terminal::print(&format!("{subject} moved{}\n", args.cordon.dry_run.suffix()));
+            continue;
+        }
+        let moving = session.client.move_claim(&metadata.namespace, &metadata.name, None);
+        let moved = before(deadline, "moving volumes", moving).await?;
+        let node = moved
+            .map_err(|error| Failure::from_client(format!("cannot move {subject}"), &error))?;
+        terminal::print(&format!("{subject} moved to {node}\n"));
+    }
+    Ok(())
+}
+
+async fn before<T>(
+    deadline: Duration,
+    activity: &str,
+    work: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let remaining = deadline.saturating_sub(SystemClock.monotonic());
+    let result =
+        terminal::with_spinner(activity, tokio::time::timeout(remaining, Box::pin(work))).await;
+    result.map_err(|_elapsed| {
+        Failure::new(
+            Exit::Unavailable,
+            "the drain has not ended in time",
+            format!("it is still {activity}"),
+        )
+        .with_hint(
+            "the node stays cordoned, and the moves that have begun continue: drain it again",
+        )
+    })
+}
