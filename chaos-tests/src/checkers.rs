@@ -10,6 +10,7 @@ pub mod growth;
 pub mod jobs;
 pub mod journals;
 pub mod leaks;
+pub mod moves;
 pub mod panics;
 pub mod pods;
 pub mod replicas;

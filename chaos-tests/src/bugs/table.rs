@@ -103,7 +103,9 @@ impl KnownBug {
                 | "claim-ignored"
                 | "claimed-pod-stays-in-pool"
                 | "snapshot-not-copied"
+                | "volume-snapshot-not-copied"
                 | "partial-fork"
+                | "move-loses-memory"
                 | "job-retried"
                 | "unready-endpoint"
                 | "volume-emptied"
@@ -142,7 +144,7 @@ impl KnownBug {
 
 /// All bugs that cluster tests detect. The `raft` crate detects some of them, and two more, in the
 /// state machine alone.
-pub const ALL: [KnownBug; 30] = [
+pub const ALL: [KnownBug; 32] = [
     KnownBug::new("stale-read", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(reads::read_from_deposed_leader(cluster))
     })
@@ -259,10 +261,18 @@ pub const ALL: [KnownBug; 30] = [
         Box::pin(crate::snapshots::restore_after_losses_and_heal(cluster))
     })
     .breaks(&[crate::checkers::snapshots::GUARANTEE]),
+    KnownBug::new("volume-snapshot-not-copied", Layer::Scenario, (3, 3), |cluster| {
+        Box::pin(crate::volume_snapshots::restore_after_losses(cluster))
+    })
+    .breaks(&[crate::checkers::snapshots::GUARANTEE]),
     KnownBug::new("partial-fork", Layer::Scenario, (3, 1), |cluster| {
         Box::pin(crate::forks::fork_under_faults(cluster))
     })
     .breaks(&[crate::checkers::forks::GUARANTEE]),
+    KnownBug::new("move-loses-memory", Layer::Scenario, (3, 2), |cluster| {
+        Box::pin(crate::moves::move_under_faults(cluster))
+    })
+    .breaks(&[crate::checkers::moves::GUARANTEE]),
     KnownBug::new("claim-ignored", Layer::Scenario, (1, 1), |cluster| {
         Box::pin(agents::copy_an_agent(cluster))
     })
@@ -276,7 +286,7 @@ pub const ALL: [KnownBug; 30] = [
 /// Looks up a bug by name.
 #[must_use]
 pub fn find_by_name(name: &str) -> Option<&'static KnownBug> {
-    static TABLE: [KnownBug; 30] = ALL;
+    static TABLE: [KnownBug; ALL.len()] = ALL;
     TABLE.iter().find(|bug| bug.name == name)
 }
 

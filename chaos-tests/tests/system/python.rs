@@ -79,6 +79,21 @@ async fn the_sdk_copies_directories() {
     python.succeed(&[source_path("python/tests/test_directories.py")]).await;
 }
 
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_sdk_hibernates_and_moves_sandboxes() {
+        if !Clients::are_installed() {
+            return;
+        }
+        let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+        let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
+        let python = with_sdk(&cluster, Vec::new()).await;
+        python.succeed(&[source_path("python/tests/test_moves.py")]).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sdk_builds_images() {
     if !Clients::are_installed() {

@@ -114,7 +114,7 @@ async fn start_http_server(
     let spec = pod.spec.get_or_insert_default();
     "Never".clone_into(&mut spec.containers[0].image_pull_policy);
     spec.network = Some(v1::Network { mode: "none".to_owned(), ..Default::default() });
-    spec.idle = has_idle_policy.then(|| v1::IdlePolicy { after_seconds: 1, cpu: String::new() });
+    spec.idle = has_idle_policy.then(|| v1::IdlePolicy { after_seconds: 1, ..Default::default() });
     let sandbox = Sandbox::create(client, pod).await?;
     sandbox.wait_ready(READY_TIMEOUT).await?;
     Ok(sandbox)

@@ -98,3 +98,21 @@ fn inspect_runs_the_task_of_its_page_and_passes_its_self_check() {
         wait_for_no_sandboxes(&cluster).await;
     });
 }
+
+#[test]
+fn a_pause_a_fork_and_a_snapshot_keep_the_memory_on_a_node_with_criu() {
+    in_network_namespace(async || {
+        let spec = Spec {
+            servers: 1,
+            placement: Placement::Isolated(Isolation::default()),
+            ..Default::default()
+        };
+        let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
+        let image = binaries::find_tool("tools/python.tar").display().to_string();
+        Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
+        let serve = Serve::start(&cluster, &["--e2b-image", IMAGE, "--tls"]).await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        python.succeed(&["-B", &script("memory.py")]).await;
+        python.succeed(&["-B", &script("sdk.py"), "Lifetime"]).await;
+    });
+}

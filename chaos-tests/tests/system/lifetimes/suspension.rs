@@ -144,7 +144,7 @@ async fn any_use_wakes_an_idle_pod(cluster: &Cluster, client: &Client) -> Sandbo
 }
 
 async fn a_process_is_frozen_like_a_container(cluster: &Cluster, client: &Client) {
-    let idle = v1::IdlePolicy { after_seconds: 1, cpu: String::new() };
+    let idle = v1::IdlePolicy { after_seconds: 1, ..Default::default() };
     let process =
         create_ready_sandbox(client, super::sleeping_pod("process", |spec| spec.idle = Some(idle)))
             .await;
@@ -167,7 +167,7 @@ async fn a_busy_pod_is_not_idle(cluster: &Cluster, client: &Client) {
     let dial = async || connected.dial(8080).await;
     let connection = cluster.wait("the server listens", dial).await;
     for sandbox in [&running, &connected] {
-        let idle = v1::IdlePolicy { after_seconds: 1, cpu: String::new() };
+        let idle = v1::IdlePolicy { after_seconds: 1, ..Default::default() };
         sandbox.set_idle(Some(idle)).await.unwrap();
     }
 

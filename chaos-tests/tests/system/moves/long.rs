@@ -1,0 +1,100 @@
+//! Tests moves and hibernation while servers, nodes and the bucket fail.
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    bucket::Bucket,
+    cluster::{Cluster, Spec},
+    criu,
+    moves::{counter, move_under_faults, read},
+    requirements,
+    snapshots::shell,
+    wait,
+};
+use boss_proto::{hibernation, lifetime, storage_snapshots, v1};
+
+use super::{node_of, wait_until_no_snapshot_is_left, with_claim};
+use crate::{
+    hibernation::{assert_continues, assert_fails, cluster, event, start},
+    snapshots::apply,
+};
+
+/// Kills the agent of a node, and deletes the Node.
+async fn lose_node(cluster: &mut Cluster, name: &str) {
+    cluster.kill_node(usize::from(name == cluster.node_name(1)));
+    Bossctl::of(cluster).succeed(&["delete", "node", name]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_counter_never_goes_back_or_runs_twice_whoever_is_killed() {
+    if !requirements::is_root() || criu::program().is_none() {
+        return;
+    }
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 2, ..Spec::default() }).await;
+    let checks = Box::pin(move_under_faults(&mut cluster)).await;
+    assert!(checks[0].verdict.is_valid(), "{:?}", checks[0].verdict);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_in_the_bucket_outlives_its_node() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+    let Some(mut cluster) = cluster(spec, |cluster| bucket.configure(cluster, "")).await else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    let agent = start(&cluster.client(1), with_claim(&cluster, counter("agent")).await).await;
+    shell(&agent, "echo kept > /data/file").await.unwrap();
+    let first = read(&agent).await.unwrap();
+    let node = node_of(&agent).await;
+    bossctl.succeed(&["suspend", "--hibernate", "--bucket", "agent"]).await;
+    assert_eq!(node_of(&agent).await, "");
+    assert!(bossctl.succeed(&["ps"]).await.contains("Hibernated"));
+    assert_fails(&bossctl, "move agent", "wakes on any node").await;
+    lose_node(&mut cluster, &node).await;
+
+    let second = assert_continues(&agent, &first).await;
+    assert_eq!(shell(&agent, "cat /data/file").await.unwrap(), "kept\n");
+    // Otherwise the memory could be restored a second time.
+    wait_until_no_snapshot_is_left(&cluster).await;
+    assert!(hibernation::is_in_bucket(&agent.hibernate(None).await.unwrap()));
+    bossctl.succeed(&["resume", "agent"]).await;
+    assert_continues(&agent, &second).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_pod_is_recreated_with_the_files_of_its_last_scheduled_snapshot() {
+    let Some(mut cluster) = cluster(Spec { servers: 1, nodes: 2, ..Spec::default() }, |_| ()).await
+    else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    let class = "kind: StorageClass\nmetadata: {name: safe}\nsnapshots: {schedule: '@every 2s'}";
+    apply(&bossctl, &[class]).await;
+    let mut pod = counter("agent");
+    let spec = pod.spec.get_or_insert_default();
+    spec.containers[0].command = ["sleep", "600"].map(str::to_owned).into();
+    spec.recovery =
+        Some(v1::Recovery { policy: "Recreate".to_owned(), after_seconds: Some(0), reset: false });
+    let agent = start(&cluster.client(1), pod).await;
+    shell(&agent, "echo kept > /file").await.unwrap();
+    // The cluster has no bucket, so the pod stays on its node.
+    assert_fails(&bossctl, "suspend --hibernate --bucket agent", "not stored in the bucket").await;
+    assert_eq!(shell(&agent, "cat /file").await.unwrap(), "kept\n");
+
+    bossctl.succeed(&["annotate", "pod", "agent", "boss.dev/snapshot-class=safe"]).await;
+    let has_snapshot = async || {
+        let (snapshots, _) = cluster.admin().list::<v1::StorageSnapshot>("default").await.unwrap();
+        let is_usable = |snapshot| {
+            storage_snapshots::is_scheduled(snapshot)
+                && storage_snapshots::obstacle(snapshot).is_none()
+        };
+        wait::holds(snapshots.iter().any(is_usable), format!("{snapshots:?}"))
+    };
+    cluster.wait("a scheduled snapshot is Ready", has_snapshot).await;
+    let before = agent.pod().await.unwrap();
+    lose_node(&mut cluster, &node_of(&agent).await).await;
+    let message = event(&cluster, "agent", "Recreated").await;
+    assert!(message.contains("s old") && message.contains("processes"), "{message}");
+    assert_eq!(shell(&agent, "cat /file").await.unwrap(), "kept\n");
+    assert_eq!(lifetime::sandbox_uid(&agent.pod().await.unwrap()), lifetime::sandbox_uid(&before));
+}
