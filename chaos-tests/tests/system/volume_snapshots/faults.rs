@@ -3,8 +3,6 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use boss_chaos_tests::{
-    bucket::Bucket,
-    cluster::{Cluster, Spec},
     process::{Exit, Process},
     requirements,
     snapshots::shell,
@@ -13,9 +11,8 @@ use boss_chaos_tests::{
 };
 use boss_client::Error;
 use boss_proto::v1::{self, PersistentVolumeClaim, StorageSnapshot};
-use bossctl::dev::shell_image;
 
-use super::{Fixture, apply, bytes};
+use super::{Fixture, apply};
 
 /// A file system that is too small for a snapshot.
 struct SmallDisk(PathBuf);
@@ -39,7 +36,8 @@ impl Drop for SmallDisk {
 }
 
 impl Fixture {
-    async fn verify(&self, snapshot: &str) -> v1::StorageSnapshotStatus {
+    /// Requests a verification, and returns the status after it.
+    pub(super) async fn verify(&self, snapshot: &str) -> v1::StorageSnapshotStatus {
         self.run(&format!("annotate storagesnapshot {snapshot} boss.dev/verify=now")).await;
         let has_ended = async || {
             let object = self.client.api::<StorageSnapshot>("default").get(snapshot).await.unwrap();
@@ -137,36 +135,4 @@ async fn check_other_tenants(test: &Fixture) {
         .unwrap();
     test.wait_for_output("-n other get pvc stolen -o json", "StorageSnapshot next does not exist")
         .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_in_the_bucket_is_incremental_and_survives_the_damage_of_its_parent() {
-    if !requirements::is_root() {
-        return;
-    }
-    let Some(bucket) = Bucket::start().await else { return };
-    let cluster = Cluster::prepare(Spec { servers: 1, nodes: 2, ..Spec::default() });
-    shell_image::preload(cluster.layout()).unwrap();
-    bucket.configure(&cluster, "");
-    let test = Fixture::of(cluster.bring_up().await);
-    let (_, files) = test.create_source().await;
-    test.run("volume snapshot data first --bucket").await;
-    let first_objects = bucket.objects();
-    test.run("volume snapshot data second --bucket").await;
-    let second = test.verify("second").await;
-    assert!(bytes(&second.uploaded) < 10_000 && second.verified_at.is_some(), "{second:?}");
-    assert!(second.nodes.is_empty() && !bucket.contains("confidential"));
-    test.run("volume restore --snapshot second --claim restored").await;
-    assert_eq!(test.files("restored", 1).await, files);
-
-    first_objects
-        .iter()
-        .filter(|path| path.contains("/objects/"))
-        .for_each(|path| bucket.remove(path));
-    test.run("volume snapshot data third --bucket").await;
-    assert!(bytes(&test.status("third").await.uploaded) > 3_000_000);
-    let second = test.verify("second").await;
-    assert_eq!((&*second.phase, &*second.reason), ("Lost", "BucketObjectMissing"));
-    test.run("volume restore --snapshot third --claim again").await;
-    assert_eq!(test.files("again", 1).await, files);
 }

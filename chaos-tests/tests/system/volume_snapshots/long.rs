@@ -1,14 +1,16 @@
-//! Tests snapshots of a claim while the leader and its node are killed, and across a restore of the
-//! cluster.
+//! Tests snapshots of a claim while the leader and its node are killed, across a restore of the
+//! cluster, and in a bucket.
 
 use boss_chaos_tests::{
+    bucket::Bucket,
     cluster::{Cluster, Spec},
     requirements,
     volume_snapshots::restore_after_losses,
     wait,
 };
+use bossctl::dev::shell_image;
 
-use super::Fixture;
+use super::{Fixture, bytes};
 use crate::restore::{restore_alongside, switch_to_restored};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,4 +52,36 @@ async fn a_restored_cluster_uses_the_snapshots_that_it_knows_and_erases_no_other
     };
     test.cluster.wait("only the unknown snapshot is left", only_newer_is_left).await;
     assert!(test.blobs(0)[0].metadata().unwrap().len() > 3_000_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_in_the_bucket_is_incremental_and_survives_the_damage_of_its_parent() {
+    if !requirements::is_root() {
+        return;
+    }
+    let Some(bucket) = Bucket::start().await else { return };
+    let cluster = Cluster::prepare(Spec { servers: 1, nodes: 2, ..Spec::default() });
+    shell_image::preload(cluster.layout()).unwrap();
+    bucket.configure(&cluster, "");
+    let test = Fixture::of(cluster.bring_up().await);
+    let (_, files) = test.create_source().await;
+    test.run("volume snapshot data first --bucket").await;
+    let first_objects = bucket.objects();
+    test.run("volume snapshot data second --bucket").await;
+    let second = test.verify("second").await;
+    assert!(bytes(&second.uploaded) < 10_000 && second.verified_at.is_some(), "{second:?}");
+    assert!(second.nodes.is_empty() && !bucket.contains("confidential"));
+    test.run("volume restore --snapshot second --claim restored").await;
+    assert_eq!(test.files("restored", 1).await, files);
+
+    first_objects
+        .iter()
+        .filter(|path| path.contains("/objects/"))
+        .for_each(|path| bucket.remove(path));
+    test.run("volume snapshot data third --bucket").await;
+    assert!(bytes(&test.status("third").await.uploaded) > 3_000_000);
+    let second = test.verify("second").await;
+    assert_eq!((&*second.phase, &*second.reason), ("Lost", "BucketObjectMissing"));
+    test.run("volume restore --snapshot third --claim again").await;
+    assert_eq!(test.files("again", 1).await, files);
 }

@@ -29,7 +29,7 @@ pub enum QuotaResource {
     NodePorts,
     /// Services of type LoadBalancer: `services.loadbalancers`.
     LoadBalancers,
-    /// The size of pod snapshots: `snapshots.storage`.
+    /// The size of PodSnapshots and StorageSnapshots: `snapshots.storage`.
     SnapshotStorage,
     /// The size of cached build steps: `buildcache.storage`.
     BuildCacheStorage,

@@ -131,3 +131,46 @@ fn the_erase_on_delete_annotation_must_be_true_or_false() {
     );
     try_create(&admin(), &with_erase_annotation("true")).unwrap();
 }
+
+#[test]
+fn invalid_snapshots_schedules_and_data_sources_are_rejected_with_their_fields() {
+    let class = |policy: &str| {
+        format!("kind: StorageClass\nmetadata: {{name: safe}}\nsnapshots: {{{policy}}}")
+    };
+    let snapshot =
+        |spec: &str| format!("kind: StorageSnapshot\nmetadata: {{name: s}}\nspec: {{{spec}}}");
+    let source = |fields: &str| claim(&format!("{SIZE}, dataSource: {{{fields}}}"));
+    let template = stateful_set("").replace(SIZE, &format!("{SIZE}, dataSource: {{name: s}}"));
+    for (manifest, field) in [
+        (class(""), "snapshots.schedule"),
+        (class("schedule: '@daily', retain: 0"), "snapshots.retain"),
+        (class("schedule: '@daily', retain: 1001"), "snapshots.retain"),
+        (class("schedule: '@daily', location: Tape"), "snapshots.location"),
+        (snapshot(""), "spec"),
+        (snapshot("claimName: data, podName: web"), "spec"),
+        (snapshot("claimName: missing"), "spec.claimName"),
+        (snapshot("claimName: data, location: Tape"), "spec.location"),
+        (
+            source("apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: s"),
+            "spec.dataSource",
+        ),
+        (source("kind: PersistentVolumeClaim, name: data"), "spec.dataSource.name"),
+        (source("apiGroup: boss.dev, kind: StorageSnapshot"), "spec.dataSource.name"),
+        (template, "spec.volumeClaimTemplates[0].spec.dataSource"),
+    ] {
+        check_invalid(&manifest, field);
+    }
+    try_create(&admin(), &class("schedule: '@daily', retain: 1000")).unwrap();
+}
+
+#[test]
+fn no_user_sets_the_snapshot_that_a_claim_is_restored_from() {
+    let stored = claim(SIZE).replace("{name: data}", "{name: data, namespace: default}");
+    let view = registry(&format!("{CLUSTER}\n---\n{stored}"));
+    let forged = format!("{stored}\nstatus: {{restoredFrom: {{snapshotName: s, pending: true}}}}");
+    let request = v1::UpdateRequest { object: Some(object(&forged)), ..Default::default() };
+    let operation = admit(&view, &admin(), Write::UpdateStatus(request), leader_inputs()).unwrap();
+    let view = commit(&view, operation);
+    let claim = view.claim("default", "data").unwrap().claim().unwrap();
+    assert_eq!(boss_proto::claims::pending_restore(claim), None);
+}

@@ -1,7 +1,7 @@
 //! Tests that a claim is bound once, with its first pod, and is deleted only after its last pod.
 
 use boss_proto::{
-    claims::RESTORE_ON_NODE,
+    claims::{MOVE_TO, RESTORE_ON_NODE, RestoreReason, rebind},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -15,7 +15,7 @@ use crate::state::{
     ApplyVersion, EventKind, Limits, Outcome, Rejection,
     testing::{
         Cluster, admin, agent, bind, create, delete, delete_with_proven_absence, key, meta, node,
-        pod, servers, uid_precondition, update_status,
+        pod, servers, uid_precondition, update, update_status,
     },
     version::RECLAIM_POLICIES,
 };
@@ -198,4 +198,38 @@ fn a_claim_for_a_restore_is_bound_at_once_and_gets_no_empty_directory() {
         cluster_without_reclaim_support().must_write(admin(), restore_on("n1")).assigned_node(),
         None
     );
+}
+
+fn stored_claim(cluster: &Cluster) -> PersistentVolumeClaim {
+    cluster.state.get(&claim_key()).unwrap().claim().unwrap().clone()
+}
+
+#[test]
+fn a_moving_claim_gets_no_new_pod_only_in_newer_versions() {
+    let moving = |cluster| {
+        let mut cluster = with_pods(cluster, "ReadWriteOnce");
+        cluster.must_write(servers(), bind("a", "n1"));
+        let mut claim = stored_claim(&cluster);
+        claim.metadata.as_mut().unwrap().annotations.insert(MOVE_TO.into(), "n2".into());
+        cluster.must_write(admin(), update(claim.into_object()));
+        cluster
+    };
+    assert_rejected(&moving(Cluster::new()).submit(servers(), bind("b", "n1")), "is being moved");
+    let older = ApplyVersion::from_number(ApplyVersion::WITH_HIBERNATION.number() - 1);
+    moving(Cluster::with_version(older, Limits::default())).must_write(servers(), bind("b", "n1"));
+}
+
+#[test]
+fn a_claim_waits_for_its_data_source_and_gets_no_empty_directory() {
+    let mut cluster = cluster("ReadWriteOnce");
+    let mut claim = stored_claim(&cluster);
+    claim.spec.as_mut().unwrap().data_source = Some(Default::default());
+    cluster.must_write(admin(), update(claim.into_object()));
+    assert_rejected(&cluster.submit(servers(), bind("a", "n1")), "waits for its dataSource");
+    let mut claim = stored_claim(&cluster);
+    rebind(&mut claim, None, &Default::default(), RestoreReason::DataSource);
+    cluster.must_write(servers(), update_status(claim.into_object()));
+    cluster.must_write(servers(), bind("a", "n1"));
+    let status = status(&cluster);
+    assert!(!status.provisioning && status.restored_from.unwrap().pending);
 }
