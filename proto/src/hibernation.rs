@@ -196,6 +196,15 @@ pub fn frees_resources(pod: &Pod) -> bool {
         && active_move(pod).is_none_or(|(progress, _)| !progress.paused)
 }
 
+/// Whether the pod was stopped after a hibernation, and has no processes. Its CPU and memory stay out
+/// of quotas until it is started, so that no quota can refuse the stop.
+#[must_use]
+pub fn is_stopped_after_hibernation(pod: &Pod) -> bool {
+    run_state(pod) == Some(RunState::Stopped)
+        && transition(pod).is_some_and(|(_, before)| before == RunState::Hibernated)
+        && (PodPhase::of(pod) != PodPhase::Running || has_state(pod, SandboxState::Hibernated))
+}
+
 /// Returns the spec without CPU and memory: what a hibernated pod needs of a node.
 #[must_use]
 pub fn without_compute(spec: &PodSpec) -> PodSpec {

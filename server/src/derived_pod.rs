@@ -125,7 +125,6 @@ pub(crate) fn restore_blocker<'v>(
     pod: &Pod,
     get: impl Fn(&Key) -> Option<&'v v1::Object>,
 ) -> Option<String> {
-    let namespace = pod.metadata.as_ref()?.namespace.as_str();
     let spec = pod.spec.as_ref().filter(|spec| !spec.node_name.is_empty())?;
     let is_stopped = match PodPhase::of(pod) {
         PodPhase::Pending => {
@@ -133,19 +132,26 @@ pub(crate) fn restore_blocker<'v>(
         }
         phase => phase.is_terminal(),
     };
-    let has_memory = snapshots::used_by(spec)
-        .filter_map(|name| get(&Key::new(Kind::PodSnapshot, namespace, name)))
-        .filter_map(|object| {
-            v1::PodSnapshot::from_object(object)?.status.as_ref()?.content.as_ref()
-        })
-        .any(|content| !content.files.is_empty());
-    (has_memory && !is_stopped).then(|| {
+    (restores_memory(pod, get) && !is_stopped).then(|| {
         format!(
             "the snapshot has memory, so the restore waits until node {} reports that the pod has stopped: \
              if the node is down for good, delete it",
             spec.node_name
         )
     })
+}
+
+/// Whether the pod starts from a snapshot that has memory.
+pub(crate) fn restores_memory<'v>(pod: &Pod, get: impl Fn(&Key) -> Option<&'v v1::Object>) -> bool {
+    let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+    pod.spec
+        .iter()
+        .flat_map(snapshots::used_by)
+        .filter_map(|name| get(&Key::new(Kind::PodSnapshot, namespace, name)))
+        .filter_map(|object| {
+            v1::PodSnapshot::from_object(object)?.status.as_ref()?.content.as_ref()
+        })
+        .any(|content| !content.files.is_empty())
 }
 
 /// Makes `expiry.afterSeconds`, if it is set, count from the creation of the derived pod.

@@ -17,7 +17,7 @@ use boss_chaos_tests::{
 };
 use boss_client::{
     Client, Query, Sandbox,
-    sandbox::{Command, CommandOptions, Error},
+    sandbox::{Command, CommandOptions, Error, StartOptions, Terminal, TerminalSession},
 };
 use boss_proto::{
     annotations, hibernation, kind::Kind, lifetime, object::Resource, quantity::Bytes, v1,
@@ -109,6 +109,7 @@ async fn containers_hibernate_wake_and_fork_with_their_memory() {
         )),
         Box::pin(an_idle_pod_hibernates_unless_a_service_selects_it(&cluster)),
         Box::pin(hibernation_frees_memory_for_a_preemptor(&cluster)),
+        Box::pin(a_use_overrides_neither_an_expiry_nor_a_quota(&cluster)),
         Box::pin(snapshots_and_forks_continue_the_processes(&cluster)),
     );
 }
@@ -129,6 +130,10 @@ async fn any_use_wakes_a_hibernated_pod(cluster: &Cluster, follower: u64, proxy:
     bossctl.succeed(&["suspend", "--hibernate", "web"]).await;
     let error = server.wait().await.expect_err("a reader does not undo the hibernation");
     assert!(matches!(error, Error::Suspended(_)), "{error:?}");
+    let session = TerminalSession { name: "open".to_owned(), after: Some(0), ..Default::default() };
+    let terminal = Some(Terminal { session: Some(session), ..Default::default() });
+    let reconnect = web.spawn(Command { terminal, ..Command::new(["sh"]) }).await;
+    assert!(matches!(reconnect, Err(Error::Suspended(_))), "nor does a terminal session");
     bossctl.succeed(&["logs", "web"]).await;
     assert!(bossctl.succeed(&["get", "pod", "web"]).await.contains("Hibernated"));
     let stranger = Sandbox::named(&cluster.user_client("eve", follower), "default", "web");
@@ -210,6 +215,33 @@ async fn hibernation_frees_memory_for_a_preemptor(cluster: &Cluster) {
     assert_continues(&victim, &first).await;
 }
 
+async fn a_use_overrides_neither_an_expiry_nor_a_quota(cluster: &Cluster) {
+    let client = cluster.client(1);
+    let namespace = "kind: Namespace\nmetadata: {name: small}";
+    let quota = "kind: ResourceQuota\nmetadata: {name: one, namespace: small}\nspec: {hard: {requests.memory: 64Mi}}";
+    apply(&Bossctl::of(cluster), &[namespace, quota]).await;
+    let small_counter = |name: &str| {
+        let mut pod = with_requests(counter(name), "", "64Mi");
+        "small".clone_into(&mut pod.metadata.get_or_insert_default().namespace);
+        pod
+    };
+    let first = start(&client, small_counter("first")).await;
+    first.hibernate(None).await.unwrap();
+    Sandbox::create(&client, small_counter("second")).await.expect("the quota is free");
+    assert!(shell(&first, "true").await.unwrap_err().contains("quota"));
+
+    let expiry = v1::Expiry {
+        expires_at: Some(lifetime::timestamp(1)),
+        after_seconds: 600,
+        action: "Suspend".to_owned(),
+    };
+    first.set_expiry(Some(expiry)).await.unwrap();
+    assert!(shell(&first, "true").await.unwrap_err().contains("resume it"));
+    first.stop(Some(0)).await.expect("no quota refuses a stop");
+    let error = first.start(StartOptions::default()).await.unwrap_err();
+    assert!(error.to_string().contains("quota"), "{error}");
+}
+
 async fn snapshots_and_forks_continue_the_processes(cluster: &Cluster) {
     let client = cluster.client(1);
     let bossctl = Bossctl::of(cluster);
@@ -223,6 +255,7 @@ async fn snapshots_and_forks_continue_the_processes(cluster: &Cluster) {
     bossctl.succeed(&["snapshot", "restore", "source", "saved"]).await;
     assert_continues(&source, &first).await;
     shell(&source, "test ! -e /later").await.unwrap();
+    assert!(!event(cluster, "source", "Recreated").await.contains("lost"));
 
     let mut pod = counter("pair");
     let containers = &mut pod.spec.get_or_insert_default().containers;

@@ -140,6 +140,10 @@ impl Pods for PodsService {
             "" => format!("{pod} {program}"),
             user => format!("{pod} {program} as {user}"),
         });
+        // Attaching to an existing process from its first byte is a new use.
+        let is_reconnect =
+            start.after.is_some_and(|offset| offset > 0 || !start.command.is_empty());
+        let caller = caller.reconnecting(is_reconnect);
         let authorized = self.authorize_pod(caller, &pod, &mut start.container, EXEC).await?;
         exec_options::check(&start)?;
         if !user.is_empty() {
@@ -177,6 +181,7 @@ impl Pods for PodsService {
             0 => pod.to_string(),
             signal => format!("{pod} signal {signal}"),
         });
+        let caller = caller.reconnecting(start.after.is_some());
         let authorized = self.authorize_pod(caller, &pod, &mut start.container, ATTACH).await?;
         check_signal(start.signal)?;
         self.check_webhooks(
@@ -326,6 +331,11 @@ struct Caller {
 }
 
 impl Caller {
+    /// Keeps a caller that continues an interrupted stream from waking the pod.
+    fn reconnecting(self, is_reconnect: bool) -> Self {
+        if is_reconnect { Self { if_hibernated: IfHibernated::Fail, ..self } } else { self }
+    }
+
     fn from_request<T>(request: &Request<T>) -> Result<Self, Error> {
         let pod_uid = request.metadata().get(POD_UID_HEADER).map(|uid| uid.as_bytes().to_vec());
         Ok(Self {

@@ -34,7 +34,7 @@ const USER: &str = "system:controller:waking";
 /// What a caller does about a hibernated pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfHibernated {
-    /// Wakes the pod, unless its owner has paused it.
+    /// Wakes the pod, unless it has expired or its owner has paused it.
     Wake,
     /// Wakes any pod.
     Resume,
@@ -43,8 +43,17 @@ pub(crate) enum IfHibernated {
 }
 
 impl IfHibernated {
-    fn wakes(self, pod: &Pod) -> bool {
+    fn wakes(self, pod: &Pod, now_ms: u64) -> bool {
         match self {
+            Self::Wake
+                if pod
+                    .spec
+                    .as_ref()
+                    .and_then(lifetime::expires_at_ms)
+                    .is_some_and(|at_ms| at_ms <= now_ms) =>
+            {
+                false
+            }
             // E2B's pause lifts the timeout, and only its resume sets a new one.
             Self::Wake => {
                 hibernation::annotation(pod, boss_proto::annotations::E2B_SANDBOX).is_none()
@@ -119,7 +128,9 @@ impl Sessions {
                 Availability::Available => return Ok(()),
                 Availability::Pending => {}
                 Availability::Failed(problem) => return Err(cannot_wake(&problem)),
-                Availability::Hibernated if !if_hibernated.wakes(pod) => {
+                Availability::Hibernated
+                    if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>
+                {
                     let message = format!(
                         "{SUSPENDED_REFUSAL} and hibernated: resume it with bossctl resume"
                     );

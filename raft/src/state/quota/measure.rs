@@ -109,7 +109,9 @@ fn is_suspended_on_request(object: &Object) -> bool {
 }
 
 fn is_hibernated(object: &Object) -> bool {
-    pod(object).is_some_and(hibernation::frees_resources)
+    pod(object).is_some_and(|pod| {
+        hibernation::frees_resources(pod) || hibernation::is_stopped_after_hibernation(pod)
+    })
 }
 
 fn pod(object: &Object) -> Option<&Pod> {

@@ -236,6 +236,9 @@ impl Lifetimes {
                             age_ms / 1_000
                         )
                     }
+                    None if new.pod().is_some_and(|pod| crate::derived_pod::restores_memory(pod, |key| Some(&*view.get(key)?.object))) => {
+                        "its processes and files outside persistent volumes are those of the snapshot".to_owned()
+                    }
                     None => "processes and files outside persistent volumes were lost".to_owned(),
                 };
                 let message = format!("{cause}: the pod replaces {}; {loss}", record.uid());

@@ -86,11 +86,8 @@ impl Commands for PodsService {
         request: Request<FollowCommandRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
         Subject::set(&request, |follow| audit_subject(follow.target.as_ref(), &follow.id));
-        let mut caller = Caller::from_request(&request)?;
+        let caller = Caller::from_request(&request)?.reconnecting(request.get_ref().is_reconnect);
         let mut follow = request.into_inner();
-        if follow.is_reconnect {
-            caller.if_hibernated = super::IfHibernated::Fail;
-        }
         let authorized = self
             .authorize_process(caller, follow.target.get_or_insert_default(), &follow.id)
             .await?;
