@@ -1,6 +1,7 @@
 //! Runs CRIU and the other host programs of a checkpoint, and explains their failures.
 
 pub(super) mod images;
+pub(super) mod open_files;
 mod protobuf;
 
 use std::{
@@ -47,7 +48,7 @@ const ADVICE: [(&str, &str); 6] = [
     ("No space left", "free disk space on the node"),
     ("capabilities do not match", "use a node whose CPU has the features of the source's"),
     ("io_uring", "end the process that uses io_uring; for Node.js, set UV_USE_IO_URING=0"),
-    ("has bad size", "a file that a process had open has changed: put it back"),
+    ("Can't get rlimit", "give the node's agent the capability SYS_RESOURCE"),
     ("Can't open file", "a file that a process had open is missing: put it back"),
     ("Unable to find a tty driver", "end the process that has the device open"),
 ];

@@ -16,7 +16,13 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    child_stdio::SavedStdio, control::Server, criu, processes::SavedProcess,
+    child_stdio::SavedStdio,
+    control::Server,
+    criu::{
+        self,
+        open_files::{CURRENT_VERSION, Volumes},
+    },
+    processes::SavedProcess,
     volume_archives::Volume,
 };
 use crate::{
@@ -141,7 +147,9 @@ impl Source<'_> {
             mounts: external_mounts(self.root, root)?,
             streams,
         };
+        let volumes = self.volumes(root, request.purpose);
         self.dump(request, &saved, server)?;
+        volumes.adapt_open_files(checkpoint.dir())?;
         criu::images::resolve_controlling_terminals(checkpoint.dir())?;
         self.save_volumes(request, &saved.mounts, root, server)?;
         files::write_without_sync(checkpoint.dir(), STATE, &saved)?;
@@ -168,6 +176,21 @@ impl Source<'_> {
             "process {:?} does not descend from the container's PID 1: end it, or set init: true in the container",
             name.trim_end()
         )))
+    }
+
+    fn volumes(&self, root: &RootFs, purpose: Purpose) -> Volumes {
+        let mut volumes = Volumes { saves_shared_memory: true, ..Volumes::default() };
+        for mount in &root.mounts {
+            let source = mount.source.join(&mount.sub_path);
+            let version = fs::read_link(source.join(CURRENT_VERSION));
+            volumes.versions.extend(version.map(|version| mount.target.join(version)));
+            let is_own = mount.is_empty_dir_of(&self.plan.spec.id) || !source.is_dir();
+            if purpose != Purpose::Hibernation && !is_own {
+                volumes.shared.push(mount.target.clone());
+            }
+            volumes.saves_shared_memory &= !mount.target.starts_with("/dev/shm");
+        }
+        volumes
     }
 
     fn save_init(&self, dir: &Path) -> io::Result<SavedInit> {
@@ -206,6 +229,8 @@ impl Source<'_> {
         let mut command = criu::command(&request.criu, "dump", &request.checkpoint);
         command.arg(format!("--tree={}", self.root)).args(["--leave-running", "--skip-in-flight"]);
         command.arg("--freeze-cgroup").arg(request.freezer.dir());
+        // Named semaphores are deleted files that have another link.
+        command.arg("--link-remap");
         command.arg(format!("--ghost-limit={DELETED_FILE_BYTES_MAX}"));
         command.args(external.iter().map(|resource| format!("--external={resource}")));
         // Overlayfs cannot open a file by its handle, so CRIU must search for what inotify watches.

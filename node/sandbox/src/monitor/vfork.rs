@@ -28,6 +28,7 @@ pub(super) fn wait_for_children(freezer: &Freezer, groups: &[Cgroup]) -> io::Res
         if is_frozen {
             freezer.thaw()?;
         }
+        #[expect(clippy::disallowed_methods, reason = "the monitor has no async runtime")]
         sleep(RUN_TIME);
         is_frozen = freezer.freeze(groups)?;
     }

@@ -28,6 +28,8 @@ const SHUTDOWN_BOTH: u64 = 3;
 /// The fields of `mnt_entry`.
 const MOUNT_FLAGS: u32 = 5;
 const PEER_GROUPS: [u32; 2] = [10, 11];
+const SOURCE_IS_DELETED: u32 = 16;
+const EXTERNAL_KEY: u32 = 18;
 /// The field of `utsns_entry` with the host name.
 const NODE_NAME: u32 = 1;
 /// The fields of `userns_entry`, and the field of their ranges with the first host ID.
@@ -53,10 +55,13 @@ pub(in crate::monitor) struct Destination<'a> {
 /// Adapts the images in `dir`. It can be repeated for another destination.
 pub(in crate::monitor) fn adapt(dir: &Path, destination: &Destination<'_>) -> io::Result<()> {
     edit_each(dir, "files", |file| {
-        file.edit(FILE_SOCKET, |socket| adapt_socket(socket, destination))
+        file.edit(FILE_SOCKET, |socket| {
+            adapt_socket(socket, destination);
+            Ok(())
+        })
     })?;
     edit_each(dir, "utsns-", |names| {
-        names.set_text(NODE_NAME, destination.hostname);
+        names.set_text(NODE_NAME, destination.hostname.as_bytes());
         Ok(())
     })?;
     // CRIU restores propagation from one mount for each peer group, which fails for volumes that
@@ -65,11 +70,18 @@ pub(in crate::monitor) fn adapt(dir: &Path, destination: &Destination<'_>) -> io
         let flags = mount.number(MOUNT_FLAGS) & !(libc::MS_SHARED | libc::MS_SLAVE);
         mount.set_numbers(MOUNT_FLAGS, &[flags]);
         PEER_GROUPS.into_iter().for_each(|group| mount.set_numbers(group, &[]));
+        // The file behind a subPath may have been replaced. The restored container gets the new one.
+        if !mount.text(EXTERNAL_KEY).is_empty() {
+            mount.set_numbers(SOURCE_IS_DELETED, &[]);
+        }
         Ok(())
     })?;
     let Some(first) = destination.first_host_id else { return Ok(()) };
     edit_each(dir, "userns-", |users| {
-        let move_range = |range: &mut Message| range.set_numbers(FIRST_HOST_ID, &[first.into()]);
+        let move_range = |range: &mut Message| {
+            range.set_numbers(FIRST_HOST_ID, &[first.into()]);
+            Ok(())
+        };
         ID_MAPS.into_iter().try_for_each(|map| users.edit(map, move_range))
     })?;
     // The processes read their images from inside the user namespace. The parent directory is private.

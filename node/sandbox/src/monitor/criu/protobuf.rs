@@ -78,17 +78,29 @@ impl Message {
         self.0.extend(values.iter().map(|value| (field, Value::Number(*value))));
     }
 
-    pub(super) fn set_text(&mut self, field: u32, text: &str) {
+    /// Returns the value of a string field, or nothing.
+    pub(super) fn text(&self, field: u32) -> &[u8] {
+        match self.0.iter().rfind(|(number, _)| *number == field) {
+            Some((_, Value::Bytes(_, text))) => text,
+            _ => &[],
+        }
+    }
+
+    pub(super) fn set_text(&mut self, field: u32, text: &[u8]) {
         self.0.retain(|(number, _)| *number != field);
         self.0.push((field, Value::Bytes(WireType::LengthDelimited, text.into())));
     }
 
     /// Changes each message in a field.
-    pub(super) fn edit(&mut self, field: u32, mut change: impl FnMut(&mut Self)) -> io::Result<()> {
+    pub(super) fn edit(
+        &mut self,
+        field: u32,
+        mut change: impl FnMut(&mut Self) -> io::Result<()>,
+    ) -> io::Result<()> {
         for (_, value) in self.0.iter_mut().filter(|(number, _)| *number == field) {
             let Value::Bytes(_, bytes) = value else { return Err(malformed()) };
             let mut message = Self::decode(bytes)?;
-            change(&mut message);
+            change(&mut message)?;
             *bytes = message.encode();
         }
         Ok(())
