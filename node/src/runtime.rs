@@ -16,7 +16,12 @@ mod suspend;
 pub mod vm;
 mod wasm;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    future::ready,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use boss_proto::{
     ids::Uid,
@@ -68,6 +73,13 @@ impl Error {
     /// A failure of one sandbox.
     pub fn sandbox(reason: Reason, message: impl Into<String>) -> Self {
         Self::Sandbox { reason, message: message.into() }
+    }
+
+    fn hibernation_unsupported(provider: &str) -> Self {
+        let message = format!(
+            "provider {provider} cannot save or move a sandbox: use the class container or microvm"
+        );
+        Self::sandbox(Reason::CheckpointFailed, message)
     }
 
     fn snapshots_unsupported(provider: &str) -> Self {
@@ -122,6 +134,9 @@ impl Record {
         self.writable_layer.filter(|_| self.exit.is_some() && !self.is_kept)
     }
 }
+
+/// A paused sandbox continues when this is dropped.
+pub type Paused = Box<dyn Send + Sync>;
 
 /// The fixed properties of a provider.
 #[derive(Debug, Clone)]
@@ -231,6 +246,37 @@ pub trait Runtime: SandboxStore {
         id: &'a SandboxId,
         capture_target: &'a mut Capture,
     ) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Like [`Runtime::capture`], with the memory of the sandbox's processes.
+    fn capture_with_memory<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _capture_target: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(ready(Err(Error::hibernation_unsupported(self.description().name()))))
+    }
+
+    /// Writes the pod's checkpoint, which its next sandbox restores, and ends the sandbox. After a
+    /// failure, the sandbox is as it was. [`SandboxStore::keep`] makes the checkpoint durable.
+    fn hibernate<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(ready(Err(Error::hibernation_unsupported(self.description().name()))))
+    }
+
+    /// Briefly freezes a running sandbox, if the node can.
+    fn pause<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, Result<Paused, Error>> {
+        Box::pin(ready(Ok(Box::new(()) as Paused)))
+    }
+
+    /// Returns the directories, by name, from which another node can continue the sandbox. Blocks.
+    fn export(&self, _id: &SandboxId) -> Result<Vec<(String, PathBuf)>, Error> {
+        Err(Error::hibernation_unsupported(self.description().name()))
+    }
+
+    /// Moves the exported directories in `from` into a sandbox that never runs. The pod's next
+    /// sandbox takes them over.
+    fn import<'a>(&'a self, _spec: &'a Spec, _from: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(ready(Err(Error::hibernation_unsupported(self.description().name()))))
+    }
 
     /// Removes a sandbox's files. Fails while it is running.
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;

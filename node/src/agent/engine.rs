@@ -11,6 +11,7 @@ mod effects;
 mod env;
 mod eviction;
 mod handover;
+mod hibernation;
 pub mod lifecycle;
 mod messages;
 mod network;
@@ -233,11 +234,13 @@ impl Engine {
     pub async fn terminate_all(&mut self, grace_max: Duration) {
         // The channel is no longer read, so senders must not block on it.
         self.messages.close();
+        self.hibernate_suspended_vms().await;
         self.sandbox_tasks.terminate_all(self.pods.values(), grace_max).await;
     }
 
     /// Stops all running sandboxes for a node shutdown. Pod objects are left unchanged.
     pub async fn stop_all(&self, grace: Duration) {
+        self.hibernate_suspended_vms().await;
         let running = self.pods.values().flat_map(|pod| {
             let is_running = |index: &usize| {
                 matches!(pod.containers[*index].phase, Phase::Starting | Phase::Running)
@@ -282,7 +285,10 @@ impl Engine {
                 match kind {
                     EventKind::Added | EventKind::Modified => self.handle_changed(uid, pod),
                     EventKind::Deleted => {
-                        if boss_proto::snapshots::is_restoring(&pod) {
+                        // The records of a hibernated pod are in its storage snapshot.
+                        if boss_proto::snapshots::is_restoring(&pod)
+                            && !boss_proto::hibernation::is_requested(&pod)
+                        {
                             self.save_commands(&uid, &pod);
                         }
                         self.handle_deleted(&uid);
@@ -301,7 +307,11 @@ impl Engine {
     fn report_stopped(&self) {
         for (uid, desired) in &self.desired {
             let is_halted = self.pods.get(uid).is_some_and(|pod| pod.phase() == Phase::Halted);
-            if is_halted && PodPhase::of(desired) == PodPhase::Unknown {
+            // The previous agent may have died before it reported a hibernation.
+            let is_unreported =
+                self.pods.get(uid).is_some_and(|pod| pod.hibernation.has_checkpoint())
+                    && !boss_proto::hibernation::is_hibernated(desired);
+            if is_halted && (PodPhase::of(desired) == PodPhase::Unknown || is_unreported) {
                 self.report(uid);
             }
         }
@@ -323,7 +333,11 @@ impl Engine {
             // A controller may have overwritten the status, for example when the node was
             // considered lost.
             let is_steady = match local.phase() {
-                Phase::Halted => local.attempt > 0 || desired_state(&pod).halted,
+                Phase::Halted => {
+                    local.attempt > 0
+                        || desired_state(&pod).halted
+                        || local.hibernation.holds_files()
+                }
                 phase => matches!(phase, Phase::Running | Phase::BackingOff | Phase::Ended),
             };
             if is_steady && !local.containers.iter().any(|container| container.is_unwatched) {
@@ -381,12 +395,11 @@ impl Engine {
                 message,
             );
         }
-        let desired = self
-            .desired
-            .get(uid)
-            .map(|pod| (uid.clone(), desired_state(pod)))
-            .into_iter()
-            .collect();
+        let is_held = self.is_held_by_hibernation(uid);
+        let desired = self.desired.get(uid).map(|pod| desired_state(pod));
+        let desired =
+            desired.map(|state| DesiredState { halted: state.halted || is_held, ..state });
+        let desired = desired.map(|state| (uid.clone(), state)).into_iter().collect();
         let local = self.pods.get(uid).map(|pod| (uid.clone(), pod.phase())).into_iter().collect();
         for action in reconcile(&desired, &local, self.list) {
             match action {
@@ -416,6 +429,7 @@ impl Engine {
         if self.has_listed && self.pods.get(uid).is_some_and(Pod::has_new_container) {
             self.sync_pod(uid);
         }
+        self.sync_hibernation(uid);
     }
 
     fn start_pod(&mut self, uid: &Uid) {
@@ -439,6 +453,7 @@ impl Engine {
         if is_lost && pod.attempt > 0 {
             pod.mark_files_lost();
         }
+        self.prepare_wake(uid);
         self.watch_deadline(uid);
         self.sync_pod(uid);
     }
@@ -542,6 +557,7 @@ impl Engine {
                 self.fail_for_disk_usage(&uid, Reason::DiskLimitExceeded, full.to_string())
             }
             Progress::Suspension(event) => self.handle_suspension(&uid, event),
+            Progress::Hibernation(event) => self.handle_hibernation(&uid, event),
             Progress::ReportDue if pod.phase() == Phase::Halted => self.report(&uid),
             Progress::DeadlineExceeded => self.fail_for_deadline(&uid),
             Progress::DeletionConfirmed if !self.desired.contains_key(&uid) => {
@@ -559,6 +575,7 @@ impl Engine {
                 if self.pods.get(&uid).is_some_and(|pod| pod.pod_phase.is_some()) {
                     self.release_network(&uid);
                 }
+                self.release_if_hibernated(&uid);
                 self.apply(&uid, Event::Absent);
                 // The pod may have been asked to run again in the meantime.
                 self.reconcile_pod(&uid);
@@ -584,7 +601,7 @@ fn parse_pod(object: v1::Object) -> Option<(Uid, Arc<v1::Pod>)> {
 
 fn desired_state(pod: &v1::Pod) -> DesiredState {
     let halted = match pod.spec.as_ref().map(RunState::of) {
-        Some(Ok(RunState::Running | RunState::Suspended)) | None => false,
+        Some(Ok(RunState::Running | RunState::Suspended | RunState::Hibernated)) | None => false,
         Some(Ok(RunState::Stopped)) => true,
         // A run state from a newer release: neither start nor stop the pod.
         Some(Err(_)) => PodPhase::of(pod) != PodPhase::Running,

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The reason reported for a provider until its first self-test has finished.
-const STARTING: &str = "the first self-test is still running";
+pub(super) const STARTING: &str = "the first self-test is still running";
 
 /// The set of providers. Clones share the reports.
 #[derive(Clone)]

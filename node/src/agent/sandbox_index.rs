@@ -23,6 +23,18 @@ pub(crate) fn executions_kept(keeps_files: bool) -> usize {
     if keeps_files { 8 } else { 2 }
 }
 
+/// The place where the processes of a pod are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Residence {
+    /// The pod is not hibernated.
+    #[default]
+    InMemory,
+    /// The pod is being hibernated, which may fail.
+    Saving,
+    /// The pod is hibernated, or on its way to this node.
+    OnDisk,
+}
+
 /// The index entry of one pod.
 #[derive(Clone, Default)]
 pub struct PodEntry {
@@ -42,6 +54,9 @@ pub struct PodEntry {
     pub activity: Activity,
     /// The periods in which the pod was frozen for snapshots.
     pub freezes: Freezes,
+    pub(crate) residence: Residence,
+    /// The sandbox that holds the pod's files from another node until its first execution.
+    pub(crate) imported: Option<Sandbox>,
     /// The values to mask in the output of a build step. `None` unless this agent has prepared one.
     pub(crate) build_secrets: Option<Masker>,
 }
@@ -103,6 +118,14 @@ impl SandboxIndex {
         self.modify_entry(uid, |entry| {
             entry.ended.insert(container.to_owned());
         });
+    }
+
+    pub(crate) fn set_residence(&self, uid: &Uid, residence: Residence) {
+        self.modify_entry(uid, |entry| entry.residence = residence);
+    }
+
+    pub(crate) fn set_imported(&self, uid: &Uid, sandbox: Sandbox) {
+        self.modify_entry(uid, |entry| entry.imported = Some(sandbox));
     }
 
     /// Records the secrets of a build step.

@@ -125,10 +125,12 @@ pub fn merge(mut status: v1::PodStatus, stored: Option<&v1::PodStatus>) -> v1::P
         status.qos_class.clone_from(&stored.qos_class);
         status.infrastructure_failure.clone_from(&stored.infrastructure_failure);
         status.sandbox_uid.clone_from(&stored.sandbox_uid);
+        status.restored_from.clone_from(&stored.restored_from);
+        status.last_move.clone_from(&stored.last_move);
         status.start_failure.clone_from(&stored.start_failure);
         status.files_reset_at = status.files_reset_at.or(stored.files_reset_at);
         // A pod keeps its last address after it has finished.
-        if status.pod_ip.is_empty() {
+        if status.pod_ip.is_empty() && status.sandbox_state != SandboxState::Hibernated.as_str() {
             status.pod_ip = stored.pod_ip.clone();
         }
         status.data_plane_ready_at = stored.data_plane_ready_at;

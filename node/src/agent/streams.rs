@@ -10,6 +10,7 @@ mod commands;
 mod exec;
 mod files;
 mod guest;
+mod hibernation;
 mod images;
 mod legacy;
 pub mod logs;

@@ -1,6 +1,9 @@
 //! The section `[providers]`: which providers a node has beside `process` and `container`, and their settings.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use boss_base::config::{Problems, Section};
 
@@ -11,6 +14,8 @@ use super::external::{self, Docker, OciRuntime};
 pub struct Providers {
     /// Whether providers that need no settings are enabled without a section.
     pub detect: bool,
+    /// The CRIU program of the provider `container`, unless it is `criu` in the `PATH`.
+    pub criu: Option<PathBuf>,
     /// The cluster that runs pods of class `remote`.
     pub remote: Option<super::Remote>,
     /// The provider `microvm`.
@@ -34,6 +39,7 @@ impl Providers {
         Self {
             remote: Some(super::Remote::default()),
             detect: true,
+            criu: None,
             wasm: Some(super::Wasm::default()),
             microvm: Some(super::Vm::default()),
             vm: Some(super::Vm::default()),
@@ -63,7 +69,11 @@ pub(super) fn read(
             .map(|settings| super::vm::read(settings, base_dir, problems))
     });
     let start_limits = section.section("concurrent_starts_max", problems);
+    let mut container = section.section("container", problems);
+    let criu = container.text("criu", problems);
+    container.finish(problems);
     let providers = Providers {
+        criu: criu.and_then(|path| std::path::absolute(base_dir.join(path)).ok()),
         concurrent_starts_max: super::start_limits::read(start_limits, &oci, problems),
         microvm,
         vm,

@@ -1,9 +1,12 @@
 //! The container provider: each sandbox is a process with an image's files and its own namespaces.
 //! The provider plans the root file system, and the monitor builds it.
 
+mod checkpoints;
+mod criu;
 mod gpus;
 mod host_devices;
 mod host_files;
+mod ownership;
 mod seccomp;
 mod trial;
 mod user_ranges;
@@ -22,6 +25,8 @@ use boss_proto::{
 };
 use boss_sandbox::{
     SandboxId, Spec, Workload,
+    cgroup::Freezer,
+    checkpoint::{self, Checkpoint, Purpose, SaveRequest},
     container::{self, FILES, RootFs, UPPER, WORK},
     copy::{self, Operation},
     disk_usage::DiskUsage,
@@ -29,7 +34,7 @@ use boss_sandbox::{
 };
 use futures_util::future::BoxFuture;
 
-use self::user_ranges::UserRanges;
+use self::{criu::Criu, user_ranges::UserRanges};
 use super::{
     Error, Provider, Resources,
     guest::{Guest, NamespaceGuest},
@@ -112,6 +117,7 @@ pub(super) struct ContainerProvider {
     users: UserRanges,
     devices: Arc<Devices>,
     seccomp_dir: PathBuf,
+    criu: Criu,
 }
 
 impl ContainerProvider {
@@ -121,18 +127,21 @@ impl ContainerProvider {
             users: UserRanges::default(),
             devices: Arc::clone(&options.devices),
             seccomp_dir: options.state_dir.join(seccomp::DIR),
+            criu: Criu::new(options.providers.criu.clone()),
         }
     }
 
     fn root(&self, spec: &Spec, dir: &Path, resources: &Resources) -> Result<RootFs, Error> {
         let root = root_fs(spec, dir, resources)?;
+        Ok(RootFs { users: self.allocate_users(spec)?, ..root })
+    }
+
+    /// Returns the host ID of the container's root, if it has its own user namespace.
+    fn allocate_users(&self, spec: &Spec) -> Result<Option<u32>, Error> {
         // Without root, every container already has a user namespace and never the host's users.
         let has_user_namespace = matches!(&spec.workload, Workload::Container(container) if container.has_user_namespace)
             && rustix::process::geteuid().is_root();
-        Ok(RootFs {
-            users: has_user_namespace.then(|| self.users.allocate(&spec.id)).transpose()?,
-            ..root
-        })
+        has_user_namespace.then(|| self.users.allocate(&spec.id)).transpose()
     }
 }
 
@@ -195,7 +204,7 @@ impl Provider for ContainerProvider {
     }
 
     fn is_trial_due(&self) -> bool {
-        self.devices.reload()
+        self.devices.reload() || self.criu.is_new()
     }
 
     fn trial(&self, id: SandboxId, dir: &Path) -> Result<(Spec, Resources), Error> {
@@ -213,7 +222,8 @@ impl Provider for ContainerProvider {
             let mut root = self.root(&plan.spec, dir, resources)?;
             gpus::add(&self.devices, dir, &mut plan.spec, &mut root)?;
             host_devices::add(&plan.spec, &mut root)?;
-            Ok(Plan { root: Some(root), ..plan })
+            let restore = checkpoints::plan_restore(&self.criu, &plan.spec, dir, resources).await?;
+            Ok(Plan { root: Some(root), restore, ..plan })
         })
     }
 
@@ -248,6 +258,61 @@ impl Provider for ContainerProvider {
     ) -> BoxFuture<'a, Result<(), Error>> {
         let first_user = plan.root.as_ref().and_then(|root| root.users);
         Box::pin(async move { Ok(capture_target.add_layer(&upper_dir(dir), first_user).await?) })
+    }
+
+    fn capture_memory<'a>(
+        &'a self,
+        dir: &'a Path,
+        freezer: Freezer,
+        thaws: bool,
+        capture_target: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let criu = checkpoints::require(&self.criu, Reason::CheckpointFailed).await?;
+            let checkpoint = Checkpoint::at(dir.join(checkpoint::SNAPSHOT));
+            let purpose = Purpose::Snapshot { thaws };
+            let request = SaveRequest { criu, checkpoint: checkpoint.clone(), freezer, purpose };
+            checkpoints::save(dir, request).await?;
+            checkpoints::store(checkpoint, capture_target).await
+        })
+    }
+
+    fn can_hibernate(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.criu.program().await.is_some() })
+    }
+
+    fn hibernate<'a>(
+        &'a self,
+        dir: &'a Path,
+        freezer: Option<Freezer>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let criu = checkpoints::require(&self.criu, Reason::CheckpointFailed).await?;
+            let freezer = freezer.ok_or_else(|| Error::hibernation_unsupported(NAME))?;
+            let checkpoint = Checkpoint::of_pod(dir);
+            let purpose = Purpose::Hibernation;
+            checkpoints::save(dir, SaveRequest { criu, checkpoint, freezer, purpose }).await
+        })
+    }
+
+    fn plan_import(&self, plan: &mut Plan) -> Result<(), Error> {
+        plan.root = Some(RootFs { users: self.allocate_users(&plan.spec)?, ..RootFs::default() });
+        Ok(())
+    }
+
+    fn import_layer<'a>(
+        &'a self,
+        plan: &'a Plan,
+        layer: &'a Path,
+        first_host_id: Option<u32>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        let ranges = first_host_id.zip(plan.root.as_ref().and_then(|root| root.users));
+        let layer = layer.to_owned();
+        Box::pin(async move {
+            let Some((from, to)) = ranges.filter(|(from, to)| from != to) else { return Ok(()) };
+            let shifted = tokio::task::spawn_blocking(move || ownership::shift(&layer, from, to));
+            shifted.await.map_err(io::Error::other).flatten().map_err(create_error)
+        })
     }
 
     fn disk_usage(&self, _plan: &Plan, dir: &Path) -> Option<u64> {

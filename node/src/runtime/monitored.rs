@@ -3,6 +3,7 @@
 //! agent. The provider-specific parts are behind [`Provider`].
 
 mod ended_logs;
+mod hibernation;
 mod orphaned;
 mod orphans;
 pub mod owner;
@@ -35,13 +36,20 @@ use boss_sandbox::{
 };
 use futures_util::future::BoxFuture;
 
+pub(crate) use self::hibernation::move_if_present;
 pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, orphans::kill_orphans};
-use super::{Description, Error, Provider, Resources, Runtime, SandboxStore, Status, guest::Guest};
+use super::{
+    Description, Error, Paused, Provider, Resources, Runtime, SandboxStore, Status, guest::Guest,
+};
+use crate::artifacts::Capture;
 
 /// After the grace period the monitor kills the sandbox's processes until none is left. If that
 /// takes longer than this, the stop fails and is retried.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The directory, next to a pod's sandboxes, into which its storage snapshot is restored.
+pub(crate) const IMPORT_DIR: &str = "import";
 
 /// The settings that all providers of a node share.
 #[derive(Clone)]
@@ -62,6 +70,13 @@ pub struct Settings {
     pub usage_dir: Option<PathBuf>,
     /// The time source.
     pub clock: Arc<dyn Clock>,
+}
+
+/// What a snapshot includes. That of a VM always has its memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    Default,
+    WithMemory,
 }
 
 /// The sandboxes of one provider.
@@ -153,6 +168,7 @@ impl Monitored {
             provider: None,
             image: None,
             shim: None,
+            restore: None,
         }
     }
 
@@ -194,6 +210,7 @@ impl Monitored {
         })?;
         let running = self.await_start(id, &dir).await?;
         retained_files::unmark(&dir);
+        hibernation::remove_restored(&dir);
         let elapsed = self.settings.clock.monotonic().saturating_sub(started_at);
         self.start_latency_us
             .store(u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
@@ -202,6 +219,10 @@ impl Monitored {
 
     async fn stop_sandbox(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
         self.resume_for_stop(id, grace).await;
+        self.request_stop(id, grace).await
+    }
+
+    async fn request_stop(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
         if !matches!(self.sandbox_status(id).await?, Status::Running(_)) {
             return Ok(());
         }
@@ -234,6 +255,31 @@ impl Monitored {
             Status::Ended(_) => self.provider.ensure_absent(id, &self.dir(id)).await,
             Status::Absent | Status::Prepared => Ok(()),
         }
+    }
+
+    async fn capture_sandbox(
+        &self,
+        id: &SandboxId,
+        capture_target: &mut Capture,
+        contents: Contents,
+    ) -> Result<(), Error> {
+        let dir = self.owned_dir(id)?;
+        let plan =
+            self.read_plan(id)?.ok_or_else(|| status_unknown(io::ErrorKind::NotFound.into()))?;
+        if !matches!(self.provider.suspension(), super::Suspension::Freezer) {
+            let _lock = self.suspensions.lock(id).await;
+            return self.provider.capture(&plan, &dir, capture_target).await;
+        }
+        let frozen = self.freeze(id).await?;
+        if contents == Contents::WithMemory {
+            let (freezer, _) = self.freezer(id).filter(|_| frozen.is_some()).ok_or_else(|| {
+                let message = "only a running or suspended container has memory to save: start or resume the pod";
+                Error::sandbox(Reason::CheckpointFailed, message)
+            })?;
+            let thaws = !self.is_marked_suspended(id);
+            self.provider.capture_memory(&dir, freezer, thaws, capture_target).await?;
+        }
+        self.provider.capture(&plan, &dir, capture_target).await
     }
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), Error> {
@@ -332,21 +378,41 @@ impl Runtime for Monitored {
     fn capture<'a>(
         &'a self,
         id: &'a SandboxId,
-        capture_target: &'a mut crate::artifacts::Capture,
+        capture_target: &'a mut Capture,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let dir = self.owned_dir(id)?;
-            let plan = self
-                .read_plan(id)?
-                .ok_or_else(|| status_unknown(io::ErrorKind::NotFound.into()))?;
-            let uses_freezer = matches!(self.provider.suspension(), super::Suspension::Freezer);
-            let _guards = if uses_freezer {
-                (self.freeze(id).await?, None)
+        Box::pin(self.capture_sandbox(id, capture_target, Contents::Default))
+    }
+
+    fn capture_with_memory<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        capture_target: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.capture_sandbox(id, capture_target, Contents::WithMemory))
+    }
+
+    fn hibernate<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.hibernate_sandbox(id))
+    }
+
+    fn pause<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Paused, Error>> {
+        Box::pin(async {
+            let is_running = matches!(self.sandbox_status(id).await?, Status::Running(_));
+            let frozen = if is_running && self.freezer(id).is_some() {
+                self.freeze(id).await?
             } else {
-                (None, Some(self.suspensions.lock(id).await))
+                None
             };
-            self.provider.capture(&plan, &dir, capture_target).await
+            Ok(Box::new(frozen) as Paused)
         })
+    }
+
+    fn export(&self, id: &SandboxId) -> Result<Vec<(String, PathBuf)>, Error> {
+        self.export_sandbox(id)
+    }
+
+    fn import<'a>(&'a self, spec: &'a Spec, from: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.import_sandbox(spec, from))
     }
 
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {

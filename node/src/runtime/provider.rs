@@ -6,7 +6,7 @@ use std::{
 };
 
 use boss_proto::{intent::SandboxClass, v1};
-use boss_sandbox::{SandboxId, Spec, files::Plan};
+use boss_sandbox::{SandboxId, Spec, cgroup::Freezer, files::Plan};
 use futures_util::future::BoxFuture;
 
 use super::{Error, Suspension, guest::Guest};
@@ -77,6 +77,50 @@ pub trait Provider: Send + Sync + 'static {
         _capture_target: &'a mut Capture,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(std::future::ready(Err(Error::snapshots_unsupported(self.name()))))
+    }
+
+    /// Adds the memory of a sandbox that is frozen in `freezer` to a snapshot, before
+    /// [`Provider::capture`]. `thaws` says whether the sandbox continues afterwards.
+    fn capture_memory<'a>(
+        &'a self,
+        _dir: &'a Path,
+        _freezer: Freezer,
+        _thaws: bool,
+        _capture_target: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::hibernation_unsupported(self.name()))))
+    }
+
+    /// Whether [`Provider::hibernate`] works on this node. The features `hibernate` and
+    /// `snapshots.memory` are derived from this.
+    fn can_hibernate(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Writes the pod's [checkpoint](boss_sandbox::checkpoint), which [`Provider::prepare`] must use
+    /// for its next sandbox. The processes must not run afterwards. With [`Suspension::Freezer`],
+    /// they are frozen in `freezer`.
+    fn hibernate<'a>(
+        &'a self,
+        _dir: &'a Path,
+        _freezer: Option<Freezer>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::hibernation_unsupported(self.name()))))
+    }
+
+    /// Completes the plan of a sandbox that never runs, and holds a writable layer from another node.
+    fn plan_import(&self, _plan: &mut Plan) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Adapts that layer to this node. `first_host_id` is the host ID that the container's root had.
+    fn import_layer<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _layer: &'a Path,
+        _first_host_id: Option<u32>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// Returns the directory below `dir` that holds everything the sandbox writes, if there is one.

@@ -1,6 +1,7 @@
 //! The providers `microvm` and `vm`: each sandbox is a QEMU virtual machine. This module plans the
 //! VM; the shim in `boss_vm` runs it.
 
+mod checkpoint;
 mod disk_image;
 mod download;
 mod features;
@@ -26,6 +27,8 @@ use boss_proto::{
 };
 use boss_sandbox::{
     SandboxId, Spec, Workload,
+    cgroup::Freezer,
+    checkpoint::{Checkpoint, Restore},
     container::{Container, FILES, Network, RootFs, vm_support},
     files::{self, Plan, Shim},
     spec::Limits,
@@ -33,7 +36,7 @@ use boss_sandbox::{
 use boss_vm::{
     control::{self, Request},
     disk,
-    hardware::{Accelerator, Host, MachineType, Shape},
+    hardware::{Accelerator, Host, MachineType, SavedGuest, Shape},
     prepare::{Settings, WarmMounts},
     shim::{self, Root},
 };
@@ -53,7 +56,7 @@ use super::{
 };
 use crate::{
     artifacts::{Capture, ImageGuard, Images, Progress, PullPolicy},
-    config,
+    config, fsync,
 };
 
 /// The subdirectory of a sandbox's directory that holds its writable disk.
@@ -236,11 +239,20 @@ impl VmProvider {
         let mut shape = self.shape(self.machine_type, &spec.limits, tmpfs_bytes, has_agent);
         let mut job = self.base_job().await?;
         let (host, guest) = if has_agent {
-            let saved = snapshot::adopt(resources, dir, &spec.limits, &mut shape)?;
-            job.warm = Some(shape).filter(|_| self.config.warm_starts && saved.is_none());
+            let hibernated = checkpoint::adopt(dir)?;
+            let saved = match &hibernated {
+                Some(hibernated) => {
+                    shape = hibernated.shape;
+                    None
+                }
+                None => snapshot::adopt(resources, dir, &spec.limits, &mut shape)?,
+            };
+            let is_new = saved.is_none() && hibernated.is_none();
+            job.warm = Some(shape).filter(|_| self.config.warm_starts && is_new);
             job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
             let image = resources.image.as_ref();
             let is_frequent = job.images.is_some()
+                && hibernated.is_none()
                 && image.is_some_and(|image| self.is_started_often(image.digest.to_string()));
             job.mounted = is_frequent.then(|| WarmMounts {
                 image: dir.join(EROFS),
@@ -269,9 +281,13 @@ impl VmProvider {
             // The snapshot may be from before KVM worked on this node.
             let emulated = Host { accelerator: Accelerator::Emulation, ..host.clone() };
             let may_emulate = self.config.accelerator.is_none() && !container.needs_kvm;
-            if may_emulate && saved.is_some_and(|saved| snapshot::check(saved, &emulated).is_ok()) {
+            let was_emulated = saved.is_some_and(|saved| snapshot::check(saved, &emulated).is_ok())
+                || hibernated.as_ref().is_some_and(|saved| saved.check(&emulated).is_ok());
+            if may_emulate && was_emulated {
                 host = emulated;
             }
+            hibernated.iter().try_for_each(|saved| saved.check(&host))?;
+            let checkpoint = hibernated.map(|_| SavedGuest::in_dir(Checkpoint::of_pod(dir).dir()));
             let checked = saved.map(|saved| snapshot::check(saved, &host));
             let snapshot =
                 checked.map(|result| result.map_err(|error| error.to_string())).or(mounted.map(Ok));
@@ -283,6 +299,7 @@ impl VmProvider {
                     warm,
                     snapshot,
                     modules,
+                    checkpoint,
                 }),
             )
         } else {
@@ -431,6 +448,15 @@ impl Provider for VmProvider {
                 // Use the default stop signal, SIGTERM, which triggers the VM's ACPI power button.
                 plan.spec.stop_signal.clear();
             }
+            if matches!(&machine.plan.guest, shim::Guest::Root(root) if root.checkpoint.is_some()) {
+                let checkpoint = Checkpoint::of_pod(dir);
+                plan.restore = Some(Restore {
+                    checkpoint,
+                    is_copy: false,
+                    criu: PathBuf::new(),
+                    addresses: None,
+                });
+            }
             let args = [helper::COMMAND, helper::FOLLOW, &dir.to_string_lossy()].map(str::to_owned);
             let user = user_name.unwrap_or(image.user);
             plan.set_shim(Shim { program: self.program.clone(), args: args.into(), user });
@@ -460,6 +486,26 @@ impl Provider for VmProvider {
         })
     }
 
+    fn can_hibernate(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    fn hibernate<'a>(
+        &'a self,
+        dir: &'a Path,
+        _: Option<Freezer>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async {
+            let saved = async {
+                control::send_request(dir, &Request::Suspend).await?;
+                checkpoint::save(dir).await
+            };
+            let failed =
+                |error: io::Error| Error::sandbox(Reason::CheckpointFailed, error.to_string());
+            saved.await.map(drop).map_err(failed)
+        })
+    }
+
     fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
         Some(dir.join(LAYER))
     }
@@ -471,8 +517,11 @@ impl Provider for VmProvider {
     fn ensure_absent<'a>(
         &'a self,
         _id: &'a SandboxId,
-        _dir: &'a Path,
+        dir: &'a Path,
     ) -> BoxFuture<'a, Result<(), Error>> {
+        // A checkpoint has its own links to these files.
+        let SavedGuest { memory, devices } = shim::suspended_guest(dir);
+        let _ = (fs::remove_file(memory), fs::remove_file(devices));
         Box::pin(async { Ok(()) })
     }
 
@@ -491,12 +540,20 @@ impl Provider for VmProvider {
 impl Suspend for VmProvider {
     fn suspend<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
-            control::send_request(dir, &Request::Suspend).await.map_err(suspend_failed)
+            control::send_request(dir, &Request::Suspend).await.map_err(suspend_failed)?;
+            // With a checkpoint, the guest survives a reboot. A resume does not wait for the disk.
+            if let Ok(checkpoint) = checkpoint::save(dir).await {
+                let synced = [dir.to_owned(), checkpoint.dir().to_owned()];
+                let sync = move || synced.iter().try_for_each(|dir| fsync::sync_tree(dir));
+                drop(tokio::task::spawn_blocking(move || checkpoint.sync_with(sync)));
+            }
+            Ok(())
         })
     }
 
     fn resume<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
+            Checkpoint::of_pod(dir).discard().map_err(suspend_failed)?;
             control::send_request(dir, &Request::Resume).await.map_err(suspend_failed)
         })
     }

@@ -81,6 +81,9 @@ pub struct Root {
     /// The kernel modules, if the pod's capabilities let it use additional drivers.
     #[serde(default)]
     pub modules: Option<KernelModules>,
+    /// The guest that belongs to the pod's disk, if the pod is hibernated. It takes precedence.
+    #[serde(default)]
+    pub checkpoint: Option<SavedGuest>,
 }
 
 /// The pod-specific inputs of a guest that runs the agent.
@@ -92,6 +95,14 @@ pub struct Pod {
     pub volumes: Vec<OwnedFd>,
     /// The host file for the termination message.
     pub termination_message: PathBuf,
+    /// Called before the guest's processes run, when QEMU no longer needs the saved files.
+    pub before_thaw: Box<dyn FnOnce() -> io::Result<()>>,
+}
+
+/// Returns the files of the guest in `dir`, which exist while it is suspended.
+#[must_use]
+pub fn suspended_guest(dir: &Path) -> SavedGuest {
+    SavedGuest::in_dir(&dir.join(supervisor::SUSPENDED_DIR))
 }
 
 /// Runs the shim of the sandbox in `dir`. Returns only if this process was not started by a
@@ -131,12 +142,12 @@ struct Sandbox<'a> {
 
 async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result<Exit> {
     let Sandbox { dir, plan, main, listener, requests, status } = sandbox;
-    let Pod { mut configuration, volumes, termination_message } = pod;
+    let Pod { mut configuration, volumes, termination_message, before_thaw } = pod;
     let (io, stdio) = stdio::bridge(main.terminal.is_some())?;
     let _modules =
         root.modules.as_ref().map(|modules| cache::lock_shared(&modules.entry)).transpose()?;
     let saved = match &root.snapshot {
-        _ if plan.disk.exists() => root.warm.as_ref(),
+        _ if plan.disk.exists() => root.checkpoint.as_ref().or(root.warm.as_ref()),
         Some(Err(problem)) => return Err(io::Error::other(problem.clone())),
         Some(Ok(snapshot)) => {
             disk::unpack(&snapshot.disk, &plan.disk).map(|()| Some(&snapshot.saved))?
@@ -162,6 +173,7 @@ async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result
     let mut machine = Machine::new(&plan.host, plan.shape, plan.timeout, devices, tail)?;
     machine.start(saved.map_or(Start::Boot, Start::Restore)).await?;
     let mut agent = Agent::connect(&machine, ports.agent).await?;
+    before_thaw()?;
     configuration.seed_and_clock = Some(seed_and_clock()?);
     let configuring = agent.request(Some(Action::Configure(Box::new(configuration))));
     machine.guard().run("the guest was not set up", configuring).await?;

@@ -3,7 +3,10 @@
 
 use std::{fs, path::Path};
 
-use boss_proto::v1::SandboxClassStatus;
+use boss_proto::{
+    features::Feature,
+    v1::{Node, SandboxClassStatus},
+};
 
 use super::{Check, Finding, Status};
 use crate::{
@@ -74,6 +77,27 @@ pub(super) fn check_in_cluster(class: &SandboxClassStatus, nodes_total: u32) -> 
         fix(provider)
     };
     check.finding(status, message, fix)
+}
+
+/// Checks which nodes can save the memory of containers.
+pub(super) fn check_checkpoints(nodes: &[Node]) -> Vec<Finding> {
+    let check = Check("checkpoints");
+    let can_hibernate = |node: &&Node| {
+        let capabilities = node.status.iter().flat_map(|status| &status.runtime_capabilities);
+        let mut providers = capabilities.flat_map(|capabilities| &capabilities.providers);
+        providers.any(|provider| {
+            provider.name == "container" && Feature::Hibernate.is_offered_by(provider)
+        })
+    };
+    let available = nodes.iter().filter(can_hibernate).count();
+    let message = format!("containers can hibernate on {available} of {} nodes", nodes.len());
+    let fix = "on the other nodes, run the agent as root and install CRIU 4.2 or later: the package criu of \
+        Debian 14, or as docs/sandboxes/checkpoints.md describes";
+    match nodes.len() {
+        0 => Vec::new(),
+        all if all == available => vec![check.ok(message)],
+        _ => vec![check.skipped(message, fix)],
+    }
 }
 
 /// Checks the optional providers that agents detect. The requirements of containers are part of the

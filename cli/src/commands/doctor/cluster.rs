@@ -39,7 +39,7 @@ pub(super) async fn check(session: &Session) -> Vec<Finding> {
         Err(error) => vec![request_failed("certificates", &error)],
     });
     findings.extend(match client.api::<v1::Node>("").list().await {
-        Ok(list) => check_nodes(&list.items),
+        Ok(list) => [check_nodes(&list.items), classes::check_checkpoints(&list.items)].concat(),
         Err(error) => vec![request_failed("nodes", &error)],
     });
     match client.sandbox_classes().await {

@@ -8,7 +8,7 @@ use boss_proto::{
     ids::Uid,
     intent::{RestartPolicy, SandboxClass},
 };
-use boss_sandbox::SandboxId;
+use boss_sandbox::{SandboxId, files};
 
 use super::{Engine, stopped_files};
 use crate::{
@@ -49,6 +49,7 @@ impl Engine {
         let is_idle =
             |uid: &&Uid| self.pods.get(*uid).is_none_or(|pod| pod.phase() == Phase::Halted);
         adopted.iter().filter(is_idle).for_each(|uid| self.release_network(uid));
+        adopted.iter().for_each(|uid| self.adopt_checkpoint(uid));
         let pod_uids: Vec<&Uid> = self.pods.keys().chain(self.unsupported.keys()).collect();
         self.deps.accounts.remove_orphans(pod_uids.iter().copied().cloned().collect()).await;
         self.deps.volumes.sweep(pod_uids.into_iter().cloned().collect()).await;
@@ -93,6 +94,11 @@ impl Engine {
         if id.attempt == SandboxId::CREATED {
             let mut pod = Pod::new(uid.clone());
             let container = Container::new(&spec.container);
+            let runtime = Arc::clone(runtime);
+            pod.runtime = Some(Arc::clone(&runtime));
+            self.deps
+                .index
+                .set_imported(&uid, Sandbox { runtime, id, container: spec.container.clone() });
             pod.containers.push(Container { spec: Some(spec), ..container });
             pod.pod_phase = Some(Phase::Halted);
             self.pods.entry(uid).or_insert(pod);
@@ -120,7 +126,13 @@ impl Engine {
         container.policy = spec.restart_policy.parse().unwrap_or(RestartPolicy::Never);
         container.spec = Some(spec);
         container.running = None;
-        let is_kept = matches!(status, Status::Ended(_)) && is_kept;
+        // Read this again: the status may have recorded the loss of a suspended VM.
+        let is_kept =
+            matches!(status, Status::Ended(_)) && (is_kept || runtime.inspect(&id)?.is_kept);
+        let dir = runtime.description().dir(&id);
+        if dir.is_some_and(|dir| dir.join(files::RESUMED).exists()) {
+            container.last_exit = None;
+        }
         // A sandbox that is halted, or had not been started when the previous agent died, does not
         // count as exited.
         let is_waiting = is_kept || matches!(status, Status::Prepared | Status::Absent);

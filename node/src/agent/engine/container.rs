@@ -67,6 +67,8 @@ pub(crate) struct Container {
     pub(crate) remote: Option<crate::runtime::remote::StatusOverride>,
     /// Whether the next execution starts without the writable layer of the previous execution.
     pub(crate) has_lost_files: bool,
+    /// Whether the current execution continues the processes of a checkpoint.
+    pub(crate) is_resumed: bool,
     /// Whether the container was adopted at agent startup and its exit is not being watched yet.
     pub(crate) is_unwatched: bool,
     /// Whether the container's spec has been read from the pod object.
@@ -114,6 +116,7 @@ impl Container {
             stop_reason: None,
             remote: None,
             has_lost_files: false,
+            is_resumed: false,
             is_unwatched: false,
             has_spec: false,
             start_span: Span::default(),

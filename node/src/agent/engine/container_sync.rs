@@ -57,6 +57,7 @@ impl Engine {
             }
         }
         self.sync_suspension(uid);
+        self.sync_hibernation(uid);
         if self.pods.get_mut(uid).is_some_and(|pod| std::mem::take(&mut pod.status_changed)) {
             self.report(uid);
         }
@@ -138,7 +139,8 @@ impl Engine {
         self.sandbox_tasks.watch_for_exit(pod, index);
         self.sandbox_tasks.watch_disk(pod, index);
         self.sandbox_tasks.watch_volumes(pod);
-        self.sandbox_tasks.start_probes(pod, index, is_adopted);
+        let is_continued = is_adopted || pod.containers[index].is_resumed;
+        self.sandbox_tasks.start_probes(pod, index, is_continued);
     }
 
     /// Handles a task's message about the current execution of a container.
@@ -181,6 +183,7 @@ impl Engine {
     }
 
     fn handle_start(&mut self, uid: &Uid, index: usize, running: Running) {
+        let is_resumed = self.note_start(uid, index);
         let Some(pod) = self.pods.get_mut(uid) else { return };
         if pod.first_started_at_us == 0 {
             pod.first_started_at_us = running.started_at_us;
@@ -200,7 +203,9 @@ impl Engine {
         } else {
             String::new()
         };
-        let message = format!("started {prefix}attempt {attempt} with pid {}", running.pid);
+        let (reason, verb) =
+            if is_resumed { ("Resumed", "resumed") } else { ("Started", "started") };
+        let message = format!("{verb} {prefix}attempt {attempt} with pid {}", running.pid);
         // A process sandbox writes to the node's file system, so its files persist.
         let has_files = pod
             .runtime
@@ -220,9 +225,15 @@ impl Engine {
         }
         container.running = Some(running);
         container.health = Health::at_start(&container.checks);
+        container.is_resumed = is_resumed;
+        if is_resumed {
+            // Its postStart hook and its startup probe succeeded before it was saved.
+            container.health.apply_event(&ProbeEvent::Started, &container.checks);
+            container.last_exit = None;
+        }
         container.has_started |= container.health.has_started;
         self.step(uid, index, Event::Started);
-        self.emit(uid, Severity::Normal, "Started", message);
+        self.emit(uid, Severity::Normal, reason, message);
         if let Some(message) = reset {
             self.emit(uid, Severity::Warning, "FilesReset", message);
         }
@@ -292,6 +303,11 @@ impl Engine {
         if pod.pod_phase.is_some() || container.phase == Phase::Waiting {
             return;
         }
+        if !must_terminate && self.absorb_exit(uid, &exit) {
+            return;
+        }
+        let Some(pod) = self.pods.get_mut(uid) else { return };
+        let container = &mut pod.containers[index];
         let policy = match (container.stop_reason, container.policy) {
             // An unhealthy container counts as failed, whatever its exit code.
             (Some(StopReason::Unhealthy), RestartPolicy::OnFailure) => RestartPolicy::Always,
@@ -342,7 +358,12 @@ impl Engine {
         let pod = self.pods.get_mut(uid).filter(|_| self.desired.contains_key(uid));
         let Some(pod) = pod else { return };
         pod.attempt += 1;
-        pod.containers[index].begin_execution(pod.attempt);
+        let container = &mut pod.containers[index];
+        container.begin_execution(pod.attempt);
+        if pod.hibernation.has_checkpoint() {
+            // A wake is not a restart.
+            container.runs = container.runs.saturating_sub(1).max(1);
+        }
         self.plan(uid, index);
     }
 
@@ -388,7 +409,9 @@ impl Engine {
             }
             Err(refusal)
                 if refusal.is_temporary()
-                    && (pod.restart_policy != RestartPolicy::Never || is_starting) =>
+                    && (pod.restart_policy != RestartPolicy::Never
+                        || is_starting
+                        || pod.hibernation.has_checkpoint()) =>
             {
                 let Refusal { reason, message } = refusal;
                 let wait_reason =

@@ -123,13 +123,16 @@ impl Engine {
         };
         let phase = local.phase();
         let awaits_finalizers = phase == Phase::Gone && has_finalizers(desired);
-        if is_deleting(desired) && phase.is_terminating() && !awaits_finalizers {
+        if !local.has_status()
+            || (is_deleting(desired) && phase.is_terminating() && !awaits_finalizers)
+        {
             return;
         }
         let now_ms = self.deps.clock.unix_millis();
         let mut status = status::pod_status(&local.status_inputs(desired, &self.deps, now_ms));
         status.files_reset_at = status::timestamp(local.files_reset_at_us);
         local.suspension.apply_to_status(&mut status);
+        local.apply_hibernation_to_status(desired, &mut status, now_ms);
         super::remote::override_status(local, &mut status);
         self.deps.reporter.submit(uid.clone(), desired.clone(), status);
     }

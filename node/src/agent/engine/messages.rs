@@ -49,6 +49,8 @@ pub(crate) enum Progress {
     VolumeFull(SizeLimitExceeded),
     /// The pod is being suspended, or was resumed.
     Suspension(super::suspension::SuspensionEvent),
+    /// The pod's checkpoint was written or fetched, or that has failed.
+    Hibernation(super::hibernation::HibernationEvent),
     /// The latest state reported by the shim of a remote sandbox.
     Remote(Option<runtime::remote::StatusOverride>),
     /// The pod's active deadline has passed.

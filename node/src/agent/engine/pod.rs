@@ -20,6 +20,7 @@ use crate::{
         engine::{
             EngineDeps,
             container::Container,
+            hibernation::HibernationState,
             lifecycle::Phase,
             order::{OrderState, Role},
             resources::PodResources,
@@ -64,6 +65,7 @@ pub(crate) struct Pod {
     /// The armed `activeDeadlineSeconds` and the guard that cancels its timer.
     pub(crate) deadline_timer: Option<(u32, DropGuard)>,
     pub(crate) suspension: SuspensionState,
+    pub(crate) hibernation: HibernationState,
     /// When a container last started without its previous writable layer, in Unix microseconds; 0
     /// if this agent knows of no such start.
     pub(crate) files_reset_at_us: u64,
@@ -93,6 +95,7 @@ impl Pod {
             volume_watch: None,
             deadline_timer: None,
             suspension: SuspensionState::default(),
+            hibernation: HibernationState::default(),
             files_reset_at_us: 0,
             status_changed: false,
             serial: Arc::default(),
@@ -264,9 +267,10 @@ impl Pod {
     /// that this node has lost.
     pub(crate) fn restore_attempts(&mut self, status: Option<&v1::PodStatus>) {
         let Some(status) = status else { return };
-        self.attempt = self.attempt.max(status.attempt);
+        let lost_attempts = status.attempt.saturating_sub(self.attempt);
+        self.attempt += lost_attempts;
         if let [single_container] = &mut self.containers[..] {
-            single_container.runs = self.attempt;
+            single_container.runs += lost_attempts;
             return;
         }
         let statuses = status.init_container_statuses.iter().chain(&status.container_statuses);

@@ -15,7 +15,7 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::{
-    SandboxId,
+    SandboxId, checkpoint,
     files::{Exit, ExitKind},
 };
 use tokio::sync::mpsc;
@@ -39,7 +39,7 @@ use crate::{
         providers::Providers,
         sandbox_index::SandboxIndex,
     },
-    runtime::{self, Runtime, Status},
+    runtime::{self, Runtime, Status, monitored::IMPORT_DIR},
 };
 
 /// The delay before a failed local operation is retried.
@@ -419,6 +419,7 @@ impl SandboxTasks {
                     runtime.remove(&id).await?;
                 }
             }
+            remove_pod_directory(&providers, &uid).await?;
             resources.release(&uid);
             volumes.remove(&uid).await.map_err(|error| {
                 let message = format!("cannot remove the pod's volumes: {error}");
@@ -431,10 +432,11 @@ impl SandboxTasks {
     /// volumes is kept.
     pub(crate) fn remove_volumes(&self, pod: &Pod, may_restart: bool) {
         let volumes = self.settings.sources.volumes.clone();
-        let serial = Arc::clone(&pod.serial);
+        // The pod may be started again at once, which must create its volumes after this.
+        let lock = serial::enqueue(&pod.serial);
         let uid = pod.uid.clone();
         self.spawn("remove volumes", async move {
-            let _guard = serial.lock().await;
+            let _guard = lock.await;
             let removed = if may_restart {
 volumes.release(&uid).await
 } else {
@@ -545,6 +547,24 @@ async fn stop_all(
             resources.stop(&**runtime, &id, grace).await?;
         }
     }
+    Ok(())
+}
+
+/// Removes what a pod has next to its sandboxes: a checkpoint, or an unfinished import.
+async fn remove_pod_directory(providers: &Providers, pod: &Uid) -> Result<(), runtime::Error> {
+    let root = providers.runtimes().iter().find_map(|runtime| runtime.description().root.as_ref());
+    let Some(dir) = root.map(|root| root.join(pod.as_str())).filter(|dir| dir.exists()) else {
+        return Ok(());
+    };
+    for leftover in [checkpoint::DIRECTORY, IMPORT_DIR].map(|name| dir.join(name)) {
+        if leftover.exists() {
+            tokio::fs::remove_dir_all(leftover).await.map_err(|error| {
+                let message = format!("cannot remove the pod's checkpoint: {error}");
+                runtime::Error::sandbox(Reason::RemoveFailed, message)
+            })?;
+        }
+    }
+    let _ = std::fs::remove_dir(dir);
     Ok(())
 }
 

@@ -95,6 +95,7 @@ impl Engine {
             return drop(response.send(None));
         };
         match pod.phase() {
+            _ if pod.hibernation.holds_files() => {}
             _ if !container.is_empty() && container != pod.main_container_name() => {}
             Phase::Running | Phase::Halting if pod.containers.len() == 1 => {
                 drop(response.send(None))

@@ -7,6 +7,7 @@ mod traffic;
 use std::{sync::Arc, time::Duration};
 
 use boss_proto::{
+    hibernation::is_requested,
     ids::Uid,
     intent::{RunState, SandboxState},
     lifetime::{self, IDLE_CPU_MILLIS_DEFAULT, RESUME_FAILED, SUSPEND_FAILED, Suspension},
@@ -109,7 +110,8 @@ impl Engine {
         let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.pod_phase.is_none()) else {
             return;
         };
-        let Some(object) = self.desired.get(uid) else { return };
+        // A pod stays suspended, or running, until it is hibernated.
+        let Some(object) = self.desired.get(uid).filter(|pod| !is_requested(pod)) else { return };
         let mode = object.spec.as_ref().map_or(Mode::Run, |spec| mode(spec, pod));
         let needs_no_driver = mode == Mode::Run
             && pod.suspension.driver.is_none()

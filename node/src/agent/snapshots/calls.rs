@@ -107,7 +107,7 @@ async fn capture(
     index: &SandboxIndex,
 ) -> Result<v1::ImageContent, CallError> {
     let images = &fetcher.images;
-    let v1::CaptureCall { snapshot_uid, pod_uid, container, bytes_max } = call;
+    let v1::CaptureCall { snapshot_uid, pod_uid, container, bytes_max, memory, .. } = call;
     let _guard = images.lock_snapshot(&snapshot_uid).await;
     if let Some((_, content)) = images.snapshot(&snapshot_uid) {
         return Ok(content);
@@ -140,8 +140,13 @@ async fn capture(
         std::future::pending().await
     };
     let frozen = index.freezes(&pod).begin(images.clock());
+    let capturing = if memory {
+        runtime.capture_with_memory(id, &mut capture)
+    } else {
+        runtime.capture(id, &mut capture)
+    };
     let captured = tokio::select! {
-        captured = runtime.capture(id, &mut capture) => captured,
+        captured = capturing => captured,
         never = cancelling => never,
     };
     drop(frozen);

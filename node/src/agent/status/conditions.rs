@@ -4,6 +4,7 @@
 use boss_client::sandbox::DEFAULT_USER_CONDITION;
 use boss_proto::{
     intent::{PodPhase, SandboxClass},
+    lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
     v1::Condition,
 };
 use boss_sandbox::Workload;
@@ -15,7 +16,14 @@ const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";
 const READY: &str = "Ready";
 /// The conditions that the agent owns. All others belong to the servers.
-const AGENT_CONDITIONS: [&str; 4] = [INITIALIZED, CONTAINERS_READY, READY, DEFAULT_USER_CONDITION];
+const AGENT_CONDITIONS: [&str; 6] = [
+    INITIALIZED,
+    CONTAINERS_READY,
+    READY,
+    DEFAULT_USER_CONDITION,
+    HIBERNATED_CONDITION,
+    RESUMED_CONDITION,
+];
 
 /// The reason and message of a false condition.
 type FalseReason = (&'static str, String);

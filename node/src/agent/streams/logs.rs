@@ -9,7 +9,7 @@ use boss_proto::{limits::LOG_BATCH_BYTES_MAX, streams::Logs, v1};
 use boss_sandbox::{
     SandboxId,
     control::{Connection, Request},
-    logs::{reader::LogReader, record::Record},
+    logs::{first_new_sequence, reader::LogReader, record::Record},
 };
 use tokio::sync::watch;
 
@@ -50,6 +50,7 @@ impl LogStream {
         let entry = self.entry.borrow_and_update().clone();
         let mut last_sent: Option<SandboxId> = None;
         for (sandbox, mut reader, gaps) in self.open(&entry)? {
+            let gaps = gaps.after_earlier_log(last_sent.is_some());
             self.send_attempt(&sandbox, &mut reader, gaps).await?;
             last_sent = Some(sandbox.id);
         }
@@ -59,7 +60,8 @@ impl LogStream {
             let container = &self.request.container;
             match entry.executions(container).find(|sandbox| is_new(&sandbox.id)) {
                 Some(sandbox) => {
-                    let gaps = GapTracker::from_start(&sandbox.id);
+                    let gaps =
+                        GapTracker::from_start(&sandbox.id).after_earlier_log(last_sent.is_some());
                     let mut reader = LogReader::from_start(&log_dir(sandbox));
                     self.send_attempt(sandbox, &mut reader, gaps).await?;
                     last_sent = Some(sandbox.id.clone());
@@ -111,6 +113,11 @@ impl LogStream {
     ) -> Result<(), Error> {
         // Subscribe before reading: then nothing written in between is missed.
         let mut monitor = if self.request.follow { self.subscribe(sandbox).await? } else { None };
+        if let Some(connection) = &mut monitor {
+            // A resumed execution copies the earlier log before it reports that it runs.
+            connection.greeting().await?;
+        }
+        gaps.skip_copied(first_new_sequence(reader.dir()));
         loop {
             self.send_available(&sandbox.id, reader, &mut gaps).await?;
             let Some(connection) = &mut monitor else { return Ok(()) };
@@ -164,12 +171,13 @@ impl LogStream {
         gaps: &mut GapTracker,
     ) -> Result<(), Error> {
         loop {
-            let mut records = gaps.annotate(reader.read()?);
-            if let Some(secrets) = &self.entry.borrow().build_secrets {
-                records.iter_mut().for_each(|record| secrets.apply(&mut record.content));
-            }
+            let records = reader.read()?;
             if records.is_empty() {
                 return Ok(());
+            }
+            let mut records = gaps.annotate(records);
+            if let Some(secrets) = &self.entry.borrow().build_secrets {
+                records.iter_mut().for_each(|record| secrets.apply(&mut record.content));
             }
             for batch in batches(records) {
                 let records = batch.into_iter().map(|record| to_proto(record, id)).collect();

@@ -47,6 +47,13 @@ pub(super) async fn kill_in_other_roots(root: &Path, uid: &str) -> Result<(), Er
     Ok(())
 }
 
+/// Returns the sandbox of the nearest monitor among the ancestors of a process.
+pub(super) fn supervising_sandbox(pid: u32) -> Option<SandboxId> {
+    let parent =
+        |pid: &u32| Some(proc_stat::ProcStat::read(*pid).ok()??.parent).filter(|pid| *pid > 0);
+    sandbox_id_from_dir(&std::iter::successors(parent(&pid), parent).find_map(monitored_dir)?)
+}
+
 /// Returns the directory of the sandbox that this process monitors, or `None` if it is not a
 /// monitor or is in another mount namespace.
 fn monitored_dir(pid: u32) -> Option<PathBuf> {

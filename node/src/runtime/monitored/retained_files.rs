@@ -9,6 +9,7 @@ use std::{
 
 use boss_sandbox::{
     SandboxId, Spec, Workload,
+    checkpoint::Checkpoint,
     files::{self, Plan},
 };
 
@@ -87,12 +88,12 @@ pub(super) fn inherit_files(provider: &dyn Provider, spec: &Spec, dir: &Path) ->
 /// Returns the earlier sandboxes of the given container that are retained, ordered by attempt.
 fn retained_predecessors(dir: &Path, spec: &Spec) -> Option<Vec<PathBuf>> {
     let siblings = fs::read_dir(dir.parent()?).ok()?;
+    let keeps_all = spec.keeps_files || Checkpoint::of_pod(dir).is_usable();
     let mut previous: Vec<(u32, PathBuf)> = siblings
         .filter_map(|entry| {
             let path = entry.ok()?.path();
             let other: u32 = path.file_name()?.to_str()?.parse().ok()?;
-            (other < spec.id.attempt && (spec.keeps_files || is_marked(&path)))
-                .then_some((other, path))
+            (other < spec.id.attempt && (keeps_all || is_marked(&path))).then_some((other, path))
         })
         .collect();
     previous.sort();

@@ -148,18 +148,12 @@ impl Monitored {
 
 /// Returns the monitor's first report after startup, or `None` if it has exited.
 async fn read_state(connection: &mut Connection) -> io::Result<Option<Report>> {
-    let response = async {
-        loop {
-            match connection.next().await? {
-                Some(Report::Starting | Report::LogGrew) => {}
-                other => return Ok(other),
-            }
-        }
-    };
-    match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
-        Ok(response) => response,
-        Err(_) => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, "the sandbox's monitor does not respond"))
+    let hung =
+        |_| io::Error::new(io::ErrorKind::TimedOut, "the sandbox's monitor does not respond");
+    loop {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, connection.next()).await.map_err(hung)?? {
+            Some(Report::Starting | Report::LogGrew) => {}
+            other => return Ok(other),
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::io;
 
 use boss_proto::ids::Uid;
-use boss_sandbox::SandboxId;
+use boss_sandbox::{SandboxId, checkpoint::Checkpoint};
 use futures_util::future::BoxFuture;
 
-use super::{Monitored, image_ref, owner, retained_files, status_unknown};
+use super::{Monitored, hibernation, image_ref, owner, retained_files, status_unknown};
 use crate::runtime::{Description, Error, Record, SandboxStore};
 
 impl SandboxStore for Monitored {
@@ -21,13 +21,17 @@ impl SandboxStore for Monitored {
             let from_root = || image_ref(&plan.spec, plan.root.as_ref()?.image.clone());
             plan.image.clone().or_else(from_root)
         });
+        let exit = self.read_exit(id)?;
+        let writable_layer = self.provider.writable_layer(&dir).filter(|layer| layer.exists());
+        let is_hibernated =
+            exit.is_some() && writable_layer.is_some() && Checkpoint::of_pod(&dir).is_usable();
         Ok(Record {
             spec: plan.map(|plan| plan.spec),
             image,
-            exit: self.read_exit(id)?,
-            is_kept: retained_files::is_marked(&dir),
+            exit,
+            is_kept: retained_files::is_marked(&dir) || is_hibernated,
             is_suspended: self.is_marked_suspended(id),
-            writable_layer: self.provider.writable_layer(&dir).filter(|layer| layer.exists()),
+            writable_layer,
         })
     }
 
@@ -44,10 +48,13 @@ impl SandboxStore for Monitored {
         Box::pin(async move {
             let dir = self.owned_dir(id)?;
             let has_exited = self.read_exit(id)?.is_some();
+            // Of a pod's sandboxes, only the one that was saved has the marker.
+            let may_be_saved = has_exited && self.is_marked_suspended(id);
             let external = self.provider.external_files(&dir);
             // Syncing the file system may take a long time.
             let marked = tokio::task::spawn_blocking(move || {
-                retained_files::mark(&dir, external.as_deref(), has_exited)
+                let mark = || retained_files::mark(&dir, external.as_deref(), has_exited);
+                if may_be_saved { hibernation::sync_checkpoint(&dir, mark) } else { mark() }
             })
             .await;
             marked.map_err(io::Error::other).and_then(|result| result).map_err(status_unknown)

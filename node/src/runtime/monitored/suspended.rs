@@ -12,6 +12,7 @@ use boss_proto::intent::Reason;
 use boss_sandbox::{
     SandboxId,
     cgroup::{Cgroup, Freezer},
+    checkpoint::Checkpoint,
 };
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
@@ -74,6 +75,17 @@ impl Monitored {
         self.dir(id).join(MARKER_FILE).exists()
     }
 
+    pub(super) fn mark_suspended(&self, id: &SandboxId) -> Result<(), Error> {
+        fs::write(self.dir(id).join(MARKER_FILE), b"").map_err(stop_failed)
+    }
+
+    /// Freezes the sandbox until it is resumed. The caller must hold its lock.
+    pub(super) async fn freeze_in_place(&self, id: &SandboxId) -> Result<Freezer, Error> {
+        let (freezer, groups) = self.freezer(id).ok_or_else(no_freezer)?;
+        self.freeze_all(&freezer, &groups, None).await?;
+        Ok(freezer)
+    }
+
     pub(super) async fn suspend_sandbox(&self, id: &SandboxId) -> Result<(), Error> {
         let dir = self.owned_dir(id)?;
         self.await_container(id).await?;
@@ -81,7 +93,7 @@ impl Monitored {
         if self.read_exit(id)?.is_some() {
             return Ok(());
         }
-        fs::write(dir.join(MARKER_FILE), b"").map_err(stop_failed)?;
+        self.mark_suspended(id)?;
         match self.provider.suspension() {
             Suspension::Unsupported => Err(stop_failed("the provider does not support suspension")),
             Suspension::Custom(suspender) => suspender.suspend(&dir).await,
@@ -113,8 +125,14 @@ impl Monitored {
     /// Resumes a sandbox before it is stopped. A frozen process handles no signals, and on cgroup
     /// v1 even SIGKILL does not kill it.
     pub(super) async fn resume_for_stop(&self, id: &SandboxId, grace: Duration) {
-        let resumed = if grace.is_zero() {
+        // A sandbox that has exited keeps its marker, because it may have left a checkpoint.
+        let has_exited = self.read_exit(id).is_ok_and(|exit| exit.is_some());
+        let resumed = if grace.is_zero() || has_exited {
             let _lock = self.suspensions.lock(id).await;
+            // A suspended VM has a checkpoint, which must not outlive a stop.
+            if self.is_marked_suspended(id) && self.read_exit(id).is_ok_and(|exit| exit.is_none()) {
+                let _ = Checkpoint::of_pod(&self.dir(id)).discard();
+            }
             self.thaw(id).map_err(stop_failed)
         } else {
             self.resume_sandbox(id).await
@@ -201,7 +219,7 @@ impl Monitored {
         }
     }
 
-    fn freezer(&self, id: &SandboxId) -> Option<(Freezer, Vec<Cgroup>)> {
+    pub(super) fn freezer(&self, id: &SandboxId) -> Option<(Freezer, Vec<Cgroup>)> {
         let groups = self.read_plan(id).ok()??.cgroups;
         Some((self.settings.cgroups.freezer(&id.to_string(), &groups)?, groups))
     }

@@ -82,9 +82,12 @@ fn kill_member(pid: u32, id: &SandboxId, state: Option<&State>, groups: &[cgroup
 }
 
 fn is_marked(pid: u32, id: &SandboxId, state: Option<&State>) -> bool {
-    in_session(pid, state)
-        || ProcessMark::read(pid).is_some_and(|mark| mark.sandbox() == ProcessMark::for_sandbox(id))
-        || has_variable(pid, id)
+    let has_marker = in_session(pid, state)
+        || ProcessMark::read(pid)
+            .is_some_and(|mark| mark.sandbox() == ProcessMark::for_sandbox(id))
+        || has_variable(pid, id);
+    // A process that another sandbox has restored from a checkpoint still has the markers of this one.
+    has_marker && super::orphans::supervising_sandbox(pid).is_none_or(|owner| owner == *id)
 }
 
 /// Whether the process is in the session that the main process led. The leader's PID may have been

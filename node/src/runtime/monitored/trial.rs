@@ -69,6 +69,11 @@ impl Monitored {
         let trial = self.trial(None).await;
         let mut report = self.provider.capabilities().await;
         report.features.extend(self.can_suspend().then(|| Feature::Suspend.to_string()));
+        if self.can_suspend() && self.provider.can_hibernate().await {
+            let has_snapshots = report.features.contains(&Feature::Snapshots.to_string());
+            report.features.push(Feature::Hibernate.to_string());
+            report.features.extend(has_snapshots.then(|| Feature::MemorySnapshots.to_string()));
+        }
         if trial.is_ok()
             && self.provider.class() == SandboxClass::Container
             && !registry::is_built_in(self.provider.name())

@@ -257,7 +257,10 @@ fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
     let mounts = container.mounts.iter().chain(&modules);
     let volumes = mounts.map(vm_support::clone_volume_mount).collect::<Result<_, _>>()?;
     let termination_message = dir.join(files::TERMINATION_MESSAGE);
-    Ok((machine.plan, Pod { configuration, volumes, termination_message }))
+    let restore = plan.restore.clone();
+    let before_thaw =
+        Box::new(move || restore.map_or(Ok(()), |restore| restore.checkpoint.discard()));
+    Ok((machine.plan, Pod { configuration, volumes, termination_message, before_thaw }))
 }
 
 /// Runs `work` on a temporary thread, because it leaves the thread in another mount namespace.

@@ -73,7 +73,7 @@ pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(),
 }
 
 /// Returns the records of the sandbox's commands, oldest first.
-async fn command_records(dir: &Path) -> io::Result<Vec<Record>> {
+pub(super) async fn command_records(dir: &Path) -> io::Result<Vec<Record>> {
     let Some(store) = Store::open(dir) else { return Ok(Vec::new()) };
     let read = tokio::task::spawn_blocking(move || store.records(&Query::Commands));
     let mut records = read.await.map_err(io::Error::other)??;
@@ -132,7 +132,7 @@ fn file(saved: &SavedState, name: &str) -> io::Result<PathBuf> {
 
 /// Returns the host version and CPU features that a snapshot requires. The CPU model stands in for
 /// the rate of its time stamp counter, which the guest's clock depends on.
-fn requirements(host: &Host) -> (String, Vec<String>) {
+pub(super) fn requirements(host: &Host) -> (String, Vec<String>) {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let field = |name: &str| {
         let mut fields = cpu.lines().filter_map(|line| line.split_once(':'));

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The subdirectory of the sandbox that holds a suspended guest.
-const SUSPENDED_DIR: &str = "suspended-guest";
+pub(super) const SUSPENDED_DIR: &str = "suspended-guest";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Supervisor {

@@ -54,8 +54,24 @@ impl PodResources {
                 let result = Box::pin(self.snapshot(store, spec, container)).await;
                 result.map_err(|error| Error::Waiting(pull_failure_reason(&error)))?
             }
-            None => self.pull(spec, container, pinned_digest).await.map_err(Error::Waiting)?,
+            None => match self.pull(spec, container, pinned_digest.clone()).await {
+                // Other nodes offer an imported image by its name only.
+                Err(wait) if pinned_digest.is_some() => {
+                    Box::pin(self.pull(spec, container, None)).await.map_err(|_| wait)
+                }
+                pulled => pulled,
+            }
+            .map_err(Error::Waiting)?,
         };
+        if let Some(pinned) = pinned_digest.filter(|pinned| *pinned != guard.digest) {
+            let message = format!(
+                "the container's files are on top of the image {pinned}, which {} no longer names: \
+                 import that image on this node, or reset the pod",
+                container.image
+            );
+            let reason = Reason::ArtifactFetchFailed;
+            return Err(Error::Waiting(WaitReason { reason, waiting: "ErrImagePull", message }));
+        }
         check_provider(store, &guard)?;
         if snapshots::name_of(&container.image).is_some() && expands_holes(store, &guard) {
             let reserved = Box::pin(self.images.reserve_for_holes(&guard.digest)).await;

@@ -10,23 +10,41 @@ use boss_sandbox::{
 pub(super) struct GapTracker {
     /// The next expected sequence number; `None` if the reader asked only for the tail.
     next: Option<u64>,
+    /// Whether the reader has got the log of the previous execution.
+    has_earlier_log: bool,
+    /// The records below this sequence number repeat that log.
+    first_new: u64,
 }
 
 impl GapTracker {
     /// Creates a tracker for a reader that wants the whole log.
     pub(super) fn from_start(id: &SandboxId) -> Self {
-        Self { next: Some(first_sequence(id.attempt)) }
+        Self { next: Some(first_sequence(id.attempt)), ..Self::from_tail() }
     }
 
     /// Creates a tracker for a reader that starts at whichever record comes first.
     pub(super) fn from_tail() -> Self {
-        Self { next: None }
+        Self { next: None, has_earlier_log: false, first_new: 0 }
+    }
+
+    /// Records whether the reader has got the log of the previous execution.
+    pub(super) fn after_earlier_log(self, has_earlier_log: bool) -> Self {
+        Self { has_earlier_log, ..self }
+    }
+
+    /// Leaves out the records that a resumed execution has copied, if the reader already has them.
+    pub(super) fn skip_copied(&mut self, first_new: u64) {
+        if self.has_earlier_log {
+            self.first_new = first_new;
+            self.next = self.next.map(|next| next.max(first_new));
+        }
     }
 
     /// Returns the records, with a notice inserted before each gap.
     pub(super) fn annotate(&mut self, records: Vec<Record>) -> Vec<Record> {
         let mut annotated = Vec::with_capacity(records.len());
-        for record in records {
+        for record in records.into_iter().filter(|record| record.header.sequence >= self.first_new)
+        {
             let sequence = record.header.sequence;
             let missing = self.next.map_or(0, |next| sequence.saturating_sub(next));
             // A record without a time is the monitor's own notice about output that it could not
@@ -97,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_gap_that_the_monitor_has_reported_is_not_reported_twice() {
-        let mut gaps = GapTracker { next: Some(3) };
+        let mut gaps = GapTracker { next: Some(3), ..GapTracker::from_tail() };
         assert_eq!(gaps.annotate(vec![record(9, 0), record(10, 5)]).len(), 2);
     }
 }

@@ -1,0 +1,406 @@
+//! Hibernates a pod when its spec says so, and resumes it. A hibernated pod is a halted one that has
+//! a checkpoint, and its next execution restores that.
+
+mod import;
+mod status;
+
+use std::time::Duration;
+
+use boss_proto::{
+    hibernation::{self, is_requested, run_state},
+    ids::Uid,
+    intent::{Reason, RestartPolicy, RunState, SandboxState},
+    v1,
+};
+use boss_sandbox::{
+    SandboxId,
+    checkpoint::Checkpoint,
+    files::{self, Exit, ExitKind},
+};
+
+use super::{
+    Engine,
+    container::Container,
+    lifecycle::{Event, Phase},
+    messages::Progress,
+    order::Role,
+    pod::Pod,
+    reconcile::DesiredState,
+    restart, serial,
+};
+use crate::agent::{intent::Refusal, sandbox_index::Residence, status::events::Severity};
+
+const PROCESSES_LOST: &str = "ProcessesLost";
+
+/// The engine's state for a pod's hibernation.
+#[derive(Default)]
+pub(crate) struct HibernationState {
+    stage: Stage,
+    /// Why the pod was not hibernated, with the generation that asked for it.
+    save_failure: Option<(u32, String)>,
+    /// Why the last fetch or restore has failed.
+    restore_failure: Option<String>,
+    /// The number of consecutive such failures.
+    failures: u32,
+    /// Whether the next attempt waits for a backoff.
+    is_backing_off: bool,
+    /// Whether the pod's origin has been examined: a storage snapshot, or a lost checkpoint.
+    is_known: bool,
+    /// Whether the pod had a checkpoint and lost it, which it has yet to report.
+    is_memory_lost: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    /// The pod has no checkpoint.
+    #[default]
+    Awake,
+    /// The pod's state is being fetched from a storage snapshot.
+    Fetching,
+    /// The checkpoint is being written.
+    Saving,
+    /// The pod has a checkpoint. This includes the time in which that is being restored.
+    Hibernated,
+}
+
+/// A message from a hibernation task.
+#[derive(Debug)]
+pub(crate) enum HibernationEvent {
+    Saved(Result<(), String>),
+    Fetched(Result<(), String>),
+    BackoffElapsed,
+}
+
+impl HibernationState {
+    /// Whether the pod's next execution restores a checkpoint.
+    pub(super) fn has_checkpoint(&self) -> bool {
+        self.stage == Stage::Hibernated
+    }
+
+    /// Whether the pod's files must be left alone, because saved memory depends on them.
+    pub(super) fn holds_files(&self) -> bool {
+        self.stage != Stage::Awake
+    }
+}
+
+impl Engine {
+    /// Whether the pod must not start, or continue to start, although it is not stopped.
+    pub(super) fn is_held_by_hibernation(&mut self, uid: &Uid) -> bool {
+        let Some(desired) = self.desired.get(uid).cloned() else { return false };
+        self.examine_origin(uid, &desired);
+        let Some(pod) = self.pods.get_mut(uid) else { return is_requested(&desired) };
+        let phase = pod.phase();
+        let state = &mut pod.hibernation;
+        if state.stage == Stage::Fetching {
+            return true;
+        }
+        if !is_requested(&desired) {
+            return state.is_backing_off;
+        }
+        // The next wake tries again at once.
+        (state.restore_failure, state.failures, state.is_backing_off) = (None, 0, false);
+        matches!(phase, Phase::Waiting | Phase::Halted)
+            || (phase == Phase::Preparing && state.has_checkpoint())
+    }
+
+    /// Starts the fetch of a pod that comes from a storage snapshot, or notes a lost checkpoint.
+    fn examine_origin(&mut self, uid: &Uid, desired: &v1::Pod) {
+        let was_hibernated = hibernation::has_state(desired, SandboxState::Hibernated);
+        // A pod that has run never gets the snapshot again, so that its memory cannot go back.
+        let may_import = hibernation::restored_from(desired).is_some()
+            && desired.status.iter().all(|status| status.attempt == 0);
+        let is_known = self.pods.get(uid).is_some_and(|pod| pod.hibernation.is_known);
+        let DesiredState { deleting, terminal, .. } = super::desired_state(desired);
+        if !(was_hibernated || may_import) || is_known || deleting || terminal {
+            return;
+        }
+        let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid.clone()));
+        pod.hibernation.is_known = true;
+        if !(may_import && self.begin_import(uid))
+            && let Some(pod) = self.pods.get_mut(uid)
+        {
+            pod.hibernation.is_memory_lost |= was_hibernated
+                && !pod.hibernation.has_checkpoint()
+                && matches!(pod.phase(), Phase::Waiting | Phase::Halted);
+        }
+    }
+
+    /// Saves a running pod that should be hibernated, or discards the memory of one that is stopped.
+    pub(super) fn sync_hibernation(&mut self, uid: &Uid) {
+        let (Some(desired), Some(pod)) = (self.desired.get(uid), self.pods.get_mut(uid)) else {
+            return;
+        };
+        let request = requesting_generation(desired);
+        let has_failed =
+            pod.hibernation.save_failure.as_ref().is_some_and(|(failed, _)| *failed == request);
+        match (run_state(desired), pod.hibernation.stage) {
+            (Some(RunState::Hibernated), Stage::Awake) if !has_failed => match next_step(pod) {
+                SaveStep::Wait => {}
+                SaveStep::Save(index) => self.save(uid, index),
+                SaveStep::Refuse(cause) => self.fail_save(uid, cause.to_owned()),
+            },
+            (Some(RunState::Stopped), Stage::Hibernated) if pod.phase() == Phase::Halted => {
+                if let Some(Err(error)) = checkpoint(pod).map(|checkpoint| checkpoint.discard()) {
+                    tracing::warn!(pod = %uid, %error, "cannot remove the checkpoint");
+                }
+                pod.hibernation = HibernationState { is_known: true, ..Default::default() };
+                self.set_stage(uid, Stage::Awake);
+                self.report(uid);
+            }
+            (Some(RunState::Stopped), _) => pod.hibernation.is_memory_lost = false,
+            _ => {}
+        }
+    }
+
+    fn save(&mut self, uid: &Uid, index: usize) {
+        let Some(pod) = self.pods.get_mut(uid) else { return };
+        let Some(sandbox) = pod.sandbox(index) else { return };
+        pod.containers[index].probe_guard = None;
+        pod.hibernation.save_failure = None;
+        let reply = self.sandbox_tasks.reply(pod, pod.attempt);
+        let lock = serial::enqueue(&pod.serial);
+        self.set_stage(uid, Stage::Saving);
+        self.sandbox_tasks.spawn("hibernate", async move {
+            let _guard = lock.await;
+            let saved = sandbox.runtime.hibernate(&sandbox.id).await;
+            let event = HibernationEvent::Saved(saved.map_err(|error| error.to_string()));
+            reply.report(Progress::Hibernation(event)).await;
+        });
+    }
+
+    fn fail_save(&mut self, uid: &Uid, message: String) {
+        let (Some(desired), Some(pod)) = (self.desired.get(uid), self.pods.get_mut(uid)) else {
+            return;
+        };
+        if is_requested(desired) {
+            pod.hibernation.save_failure = Some((requesting_generation(desired), message));
+        }
+        self.report(uid);
+    }
+
+    pub(super) fn handle_hibernation(&mut self, uid: &Uid, event: HibernationEvent) {
+        match event {
+            HibernationEvent::Saved(Ok(())) => self.halt_with_checkpoint(uid),
+            HibernationEvent::Saved(Err(message)) => self.continue_unsaved(uid, message),
+            HibernationEvent::Fetched(result) => self.finish_import(uid, result),
+            HibernationEvent::BackoffElapsed => {
+                let Some(pod) = self.pods.get_mut(uid) else { return };
+                pod.hibernation.is_backing_off = false;
+                if pod.hibernation.stage == Stage::Fetching {
+                    self.fetch(uid);
+                }
+            }
+        }
+        self.reconcile_pod(uid);
+    }
+
+    /// Goes on with a pod that was not saved. Its container may have exited meanwhile.
+    fn continue_unsaved(&mut self, uid: &Uid, message: String) {
+        self.set_stage(uid, Stage::Awake);
+        self.fail_save(uid, message);
+        let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.pod_phase.is_none()) else {
+            return;
+        };
+        let is_running = |container: &Container| container.phase == Phase::Running;
+        let Some(index) = pod.containers.iter().position(is_running) else { return };
+        let container = &pod.containers[index];
+        match container.last_exit.clone().filter(|_| container.running.is_none()) {
+            Some(exit) => {
+                let message = container.termination_message.clone();
+                self.handle_container(uid, index, Progress::Exited(exit, message));
+            }
+            None => self.sandbox_tasks.start_probes(pod, index, true),
+        }
+        self.sync_pod(uid);
+    }
+
+    fn halt_with_checkpoint(&mut self, uid: &Uid) {
+        self.set_stage(uid, Stage::Hibernated);
+        let Some(pod) = self.pods.get_mut(uid) else { return };
+        pod.hibernation.is_known = true;
+        pod.mark_stopped();
+        if pod.pod_phase.is_none() {
+            self.apply(uid, Event::HaltRequested);
+        }
+    }
+
+    /// Handles an exit that leaves the pod with its checkpoint: after a hibernation, a failed
+    /// restore, or the loss of a suspended VM. Returns false for any other exit.
+    pub(super) fn absorb_exit(&mut self, uid: &Uid, exit: &Exit) -> bool {
+        let Some(pod) = self.pods.get_mut(uid) else { return false };
+        if pod.hibernation.stage == Stage::Saving {
+            return true;
+        }
+        if !checkpoint(pod).is_some_and(|checkpoint| checkpoint.is_usable()) {
+            if pod.hibernation.has_checkpoint() {
+                self.set_stage(uid, Stage::Awake);
+                self.report_lost_memory(uid);
+            }
+            return false;
+        }
+        if let ExitKind::NotStarted { message, .. } = &exit.kind {
+            self.back_off(uid, message.clone());
+        }
+        self.halt_with_checkpoint(uid);
+        true
+    }
+
+    /// Records a failed fetch or restore, and delays the next attempt.
+    fn back_off(&mut self, uid: &Uid, message: String) {
+        let Some(pod) = self.pods.get_mut(uid) else { return };
+        let state = &mut pod.hibernation;
+        let is_new = state.restore_failure.replace(message.clone()).as_ref() != Some(&message);
+        state.failures = state.failures.saturating_add(1);
+        state.is_backing_off = true;
+        let delay = restart::backoff(state.failures).max(Duration::from_secs(1));
+        let reply = self.sandbox_tasks.reply(pod, pod.attempt);
+        self.sandbox_tasks.spawn("restore back-off", async move {
+            tokio::time::sleep(delay).await;
+            reply.report(Progress::Hibernation(HibernationEvent::BackoffElapsed)).await;
+        });
+        if is_new {
+            self.emit(uid, Severity::Warning, Reason::RestoreFailed.as_str(), message);
+        }
+    }
+
+    /// Frees the memory that the volumes of a halted pod use, if its checkpoint has their files.
+    pub(super) fn release_if_hibernated(&self, uid: &Uid) {
+        let Some(pod) = self.pods.get(uid).filter(|pod| pod.hibernation.has_checkpoint()) else {
+            return;
+        };
+        if pod.phase() == Phase::Halting && self.deps.volumes.is_tracked(uid) {
+            self.sandbox_tasks.remove_volumes(pod, true);
+        }
+    }
+
+    /// Ends the suspended VMs without resuming them, so that they survive the node's shutdown.
+    pub(super) async fn hibernate_suspended_vms(&self) {
+        let is_saved =
+            |pod: &&Pod| pod.is_running() && checkpoint(pod).is_some_and(|saved| saved.is_usable());
+        for pod in self.pods.values().filter(is_saved) {
+            let Some(sandbox) = pod.index_of(pod.attempt).and_then(|index| pod.sandbox(index))
+            else {
+                continue;
+            };
+            let runtime = &sandbox.runtime;
+            let hibernated = async {
+                runtime.hibernate(&sandbox.id).await?;
+                runtime.keep(&sandbox.id).await
+            };
+            if let Err(error) = hibernated.await {
+                tracing::warn!(pod = %pod.uid, %error, "cannot keep the memory of the suspended pod");
+            }
+        }
+    }
+
+    /// Records the checkpoint of an adopted pod that is halted.
+    pub(super) fn adopt_checkpoint(&mut self, uid: &Uid) {
+        let Some(pod) = self.pods.get(uid).filter(|pod| pod.phase() == Phase::Halted) else {
+            return;
+        };
+        let Some(checkpoint) = checkpoint(pod).filter(Checkpoint::is_usable) else { return };
+        self.set_stage(uid, Stage::Hibernated);
+        // The previous agent died before the checkpoint was on disk. Halting the pod again syncs it.
+        if !checkpoint.is_synced()
+            && let Some(pod) = self.pods.get_mut(uid)
+        {
+            pod.pod_phase = Some(Phase::Running);
+            self.apply(uid, Event::HaltRequested);
+        }
+    }
+
+    /// Adjusts a pod that is about to start to its checkpoint, or to the loss of it.
+    pub(super) fn prepare_wake(&mut self, uid: &Uid) {
+        let Some(pod) = self.pods.get_mut(uid) else { return };
+        if pod.hibernation.has_checkpoint() {
+            // The init containers completed before the checkpoint, perhaps on another node.
+            for init in pod.containers.iter_mut().filter(|container| container.role == Role::Init) {
+                init.phase = Phase::Ended;
+                init.last_exit.get_or_insert_with(|| Exit::new(ExitKind::Code(0), 0, 0));
+            }
+        } else if std::mem::take(&mut pod.hibernation.is_memory_lost) {
+            if pod.restart_policy == RestartPolicy::Never {
+                let message = "the node has lost the hibernated pod's memory, and the restart policy is Never";
+                pod.refusal =
+                    Some(Refusal { reason: Reason::StatusUnknown, message: message.to_owned() });
+            }
+            self.report_lost_memory(uid);
+        }
+    }
+
+    /// Records that a container has started. Returns whether it continues saved processes.
+    pub(super) fn note_start(&mut self, uid: &Uid, index: usize) -> bool {
+        let Some(pod) = self.pods.get_mut(uid) else { return false };
+        let dir = pod.sandbox(index).and_then(|sandbox| sandbox.dir());
+        let is_resumed = dir.is_some_and(|dir| dir.join(files::RESUMED).exists());
+        if pod.hibernation.has_checkpoint() {
+            pod.hibernation = HibernationState { is_known: true, ..Default::default() };
+            self.set_stage(uid, Stage::Awake);
+            if !is_resumed {
+                self.report_lost_memory(uid);
+            }
+        }
+        is_resumed
+    }
+
+    fn report_lost_memory(&self, uid: &Uid) {
+        let message = "the node has lost the pod's saved memory, and with it the pod's processes";
+        self.emit(uid, Severity::Warning, PROCESSES_LOST, message);
+    }
+
+    fn set_stage(&mut self, uid: &Uid, stage: Stage) {
+        let Some(pod) = self.pods.get_mut(uid) else { return };
+        pod.hibernation.stage = stage;
+        let residence = match stage {
+            Stage::Awake => Residence::InMemory,
+            Stage::Saving => Residence::Saving,
+            Stage::Fetching | Stage::Hibernated => Residence::OnDisk,
+        };
+        if !pod.phase().is_terminating() || residence == Residence::InMemory {
+            self.deps.index.set_residence(uid, residence);
+        }
+    }
+}
+
+enum SaveStep {
+    Wait,
+    /// Save the container with this index.
+    Save(usize),
+    Refuse(&'static str),
+}
+
+/// Decides what to do about a pod that should be hibernated and has no checkpoint.
+fn next_step(pod: &Pod) -> SaveStep {
+    let is_changing = |container: &Container| {
+        container.is_unwatched || container.phase == Phase::Starting || container.health.is_in_hook
+    };
+    let mut running =
+        pod.containers.iter().enumerate().filter(|(_, container)| container.running.is_some());
+    match (pod.phase(), running.next(), running.next()) {
+        (Phase::Running, ..) if pod.containers.iter().any(is_changing) => SaveStep::Wait,
+        (Phase::Running, Some((index, container)), None)
+            if container.role == Role::Main && container.stop_reason.is_none() =>
+        {
+            SaveStep::Save(index)
+        }
+        (Phase::Running, Some(_), Some(_)) => SaveStep::Refuse(
+            "several containers are running: end the others, such as debug containers",
+        ),
+        (
+            Phase::Running | Phase::Waiting | Phase::Preparing | Phase::BackingOff | Phase::Halted,
+            ..,
+        ) => SaveStep::Refuse("the main container is not running: wait until it has started"),
+        _ => SaveStep::Wait,
+    }
+}
+
+/// Returns the generation of the spec that last asked for hibernation, or ended it.
+fn requesting_generation(pod: &v1::Pod) -> u32 {
+    hibernation::transition(pod).map_or(0, |(generation, _)| generation)
+}
+
+/// Returns the pod's checkpoint, whether it exists or not.
+fn checkpoint(pod: &Pod) -> Option<Checkpoint> {
+    let dir = pod.runtime.as_ref()?.description().dir(&SandboxId::new(&pod.uid, pod.attempt))?;
+    Some(Checkpoint::of_pod(&dir))
+}

@@ -1,0 +1,116 @@
+//! Reflects a pod's hibernation in its status. Pure: no I/O and no clock.
+
+use boss_proto::{
+    hibernation::{is_requested, restored_from, transition},
+    intent::{PodPhase, Reason, SandboxState},
+    lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
+    v1,
+};
+
+use super::{Stage, requesting_generation};
+use crate::agent::{
+    engine::{lifecycle::Phase, pod::Pod},
+    providers::STARTING,
+    status::timestamp,
+};
+
+const HIBERNATED: &str = "the pod's memory is on disk: any use wakes it";
+const FETCHING: &str = "fetching the pod's files from a storage snapshot";
+
+impl Pod {
+    /// Whether the pod has a status to report. While it is being saved, it neither runs nor is
+    /// hibernated, and the servers take a hibernated pod's checkpoint to be on disk.
+    pub(in crate::agent::engine) fn has_status(&self) -> bool {
+        match self.hibernation.stage {
+            Stage::Saving => false,
+            Stage::Hibernated => self.phase() != Phase::Halting,
+            Stage::Awake | Stage::Fetching => true,
+        }
+    }
+
+    /// Adds the hibernation to the status. `observedGeneration` reaches that of a request to
+    /// hibernate only once the request has succeeded or failed.
+    pub(in crate::agent::engine) fn apply_hibernation_to_status(
+        &self,
+        desired: &v1::Pod,
+        status: &mut v1::PodStatus,
+        now_ms: u64,
+    ) {
+        let state = &self.hibernation;
+        let phase = self.phase();
+        let stage = state.stage;
+        let is_affected = stage != Stage::Awake
+            || transition(desired).is_some()
+            || restored_from(desired).is_some();
+        if !is_affected || phase == Phase::Ended || phase.is_terminating() {
+            return;
+        }
+        let has_failed =
+            |(generation, _): &(u32, String)| *generation == requesting_generation(desired);
+        let is_decided = match stage {
+            Stage::Hibernated => phase == Phase::Halted,
+            Stage::Awake | Stage::Fetching | Stage::Saving => {
+                state.save_failure.iter().any(has_failed)
+            }
+        };
+        if is_decided || !is_requested(desired) {
+            let generation = desired.metadata.as_ref().map_or(0, |metadata| metadata.generation);
+            status.observed_generation = status.observed_generation.max(generation);
+        }
+        let waiting =
+            self.containers.iter().filter(|container| container.phase == Phase::Preparing);
+        let waiting = waiting.filter_map(|container| container.wait_reason.as_ref()).next();
+        let restore_failure = waiting
+            .filter(|_| stage == Stage::Hibernated && phase != Phase::Halted)
+            .map(|wait| &wait.message)
+            // After a reboot, the caller waits for the provider.
+            .filter(|message| !message.ends_with(STARTING));
+        let restore_failure = restore_failure.or(state.restore_failure.as_ref());
+        match stage {
+            Stage::Hibernated => show_hibernated(status),
+            Stage::Fetching => {
+                status.sandbox_state = SandboxState::Preparing.to_string();
+                (status.reason, status.message) = (String::new(), FETCHING.to_owned());
+            }
+            Stage::Awake | Stage::Saving => {}
+        }
+        if let Some(message) = restore_failure {
+            (status.reason, status.message) = (Reason::RestoreFailed.to_string(), message.clone());
+        }
+        let save_failure = state.save_failure.as_ref().map(|(_, message)| message);
+        let failures = [
+            (HIBERNATED_CONDITION, Reason::CheckpointFailed, save_failure),
+            (RESUMED_CONDITION, Reason::RestoreFailed, restore_failure),
+        ];
+        for (name, reason, message) in failures {
+            status.conditions.extend(message.map(|message| v1::Condition {
+                r#type: name.to_owned(),
+                status: "False".to_owned(),
+                reason: reason.to_string(),
+                message: message.clone(),
+                last_transition_time: timestamp(now_ms * 1_000),
+                observed_generation: status.observed_generation,
+            }));
+        }
+    }
+}
+
+fn show_hibernated(status: &mut v1::PodStatus) {
+    let reason = SandboxState::Hibernated.to_string();
+    status.phase = PodPhase::Running.to_string();
+    status.sandbox_state.clone_from(&reason);
+    status.pod_ip.clear();
+    for condition in &mut status.conditions {
+        let is_ready = condition.r#type.ends_with("Ready");
+        // The init containers have completed, but an adopted pod may no longer have their exits.
+        if is_ready { "False" } else { "True" }.clone_into(&mut condition.status);
+        condition.reason = if is_ready { reason.clone() } else { String::new() };
+        condition.message.clear();
+    }
+    for container in &mut status.container_statuses {
+        let waiting = Some(v1::ContainerWaiting { reason: reason.clone(), message: String::new() });
+        container.state = Some(v1::ContainerState { waiting, ..Default::default() });
+        container.last_state = None;
+    }
+    (status.reason, status.message) = (reason, HIBERNATED.to_owned());
+}

@@ -1,0 +1,84 @@
+//! Gives storage snapshots the directories that make up a pod's state, and pauses pods for them.
+
+use std::{path::PathBuf, sync::Arc};
+
+use boss_base::clock::SystemClock;
+use boss_proto::{ids::Uid, intent::Reason};
+use boss_sandbox::checkpoint;
+
+use super::{VOLUMES_DIR, freezes::Freeze, sandbox_index::SandboxIndex};
+use crate::runtime::{Error, Paused};
+
+/// The state of one pod.
+pub(crate) struct PodExport {
+    /// The directories, by name.
+    pub(crate) roots: Vec<(String, PathBuf)>,
+    /// Whether they include the checkpoint of the hibernated pod.
+    pub(crate) has_memory: bool,
+    index: SandboxIndex,
+    uid: Uid,
+}
+
+/// The pod continues when this is dropped.
+pub(crate) struct PausedPod {
+    _sandboxes: Vec<Paused>,
+    _freeze: Freeze,
+}
+
+impl PodExport {
+    /// Pauses the pod, unless nothing of it runs.
+    pub(crate) async fn pause(&self) -> Result<PausedPod, Error> {
+        self.index.pause(&self.uid).await
+    }
+}
+
+impl SandboxIndex {
+    /// Returns the main container's files, commands and checkpoint, and the pod's volumes on disk.
+    pub(crate) async fn export(&self, uid: &Uid) -> Result<PodExport, Error> {
+        let executions = self.follow(uid).map(|entry| {
+            let entry = entry.borrow();
+            entry.imported.iter().chain(entry.executions("")).cloned().collect::<Vec<_>>()
+        });
+        let index = self.clone();
+        let uid = uid.clone();
+        let export = move || {
+            let sandbox = executions.into_iter().flatten().rfind(|sandbox| {
+                sandbox
+                    .runtime
+                    .inspect(&sandbox.id)
+                    .is_ok_and(|record| record.writable_layer.is_some())
+            });
+            let sandbox = sandbox.ok_or_else(no_files)?;
+            let mut roots = sandbox.runtime.export(&sandbox.id)?;
+            let has_memory = roots.iter().any(|(name, _)| name == checkpoint::DIRECTORY);
+            let volumes =
+                sandbox.runtime.description().root.as_ref().map(|root| volumes_dir(root, &uid));
+            roots.extend(
+                volumes.filter(|dir| dir.exists()).map(|dir| (VOLUMES_DIR.to_owned(), dir)),
+            );
+            Ok(PodExport { roots, has_memory, index, uid })
+        };
+        tokio::task::spawn_blocking(export).await.map_err(|_| no_files())?
+    }
+
+    /// Freezes the running sandboxes of a pod, as far as the node can.
+    pub(crate) async fn pause(&self, uid: &Uid) -> Result<PausedPod, Error> {
+        let freeze = self.freezes(uid).begin(Arc::new(SystemClock));
+        let sandboxes = self.follow(uid).map(|entry| entry.borrow().attempts.clone());
+        let mut paused = Vec::new();
+        for sandbox in sandboxes.into_iter().flatten().filter(|sandbox| self.is_current(sandbox)) {
+            paused.push(sandbox.runtime.pause(&sandbox.id).await?);
+        }
+        Ok(PausedPod { _sandboxes: paused, _freeze: freeze })
+    }
+}
+
+/// Returns the directory of a pod's volumes on disk, given that of all sandboxes.
+pub(super) fn volumes_dir(sandboxes: &std::path::Path, uid: &Uid) -> PathBuf {
+    sandboxes.with_file_name(VOLUMES_DIR).join(uid.as_str())
+}
+
+fn no_files() -> Error {
+    let message = "the node does not have the pod's files: start the pod, and use a class with its own file system";
+    Error::sandbox(Reason::StatusUnknown, message)
+}
