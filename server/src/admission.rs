@@ -52,6 +52,7 @@ mod selector_overlap;
 mod services;
 mod snapshots;
 mod storage;
+mod storage_snapshots;
 pub(crate) mod subresources;
 pub(crate) mod token_secrets;
 mod txn;
