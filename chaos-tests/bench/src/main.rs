@@ -13,10 +13,10 @@ use boss_bench::{
     scenarios::{
         ContainerLoad, FailoverCause, NetworkLoad, NodeMetricsLoad, ScaleLoad, SchedulingLoad,
         measure_builds, measure_claims, measure_commands, measure_compat_apis, measure_containers,
-        measure_credentials, measure_docker, measure_failover, measure_forks, measure_idle,
-        measure_kubernetes, measure_networks, measure_node_metrics, measure_pod_start,
-        measure_proxy, measure_scale, measure_scheduling, measure_tunnels, measure_vms,
-        measure_wake, measure_wasm,
+        measure_credentials, measure_docker, measure_failover, measure_forks, measure_hibernation,
+        measure_idle, measure_kubernetes, measure_networks, measure_node_metrics,
+        measure_pod_start, measure_proxy, measure_scale, measure_scheduling, measure_tunnels,
+        measure_vms, measure_wake, measure_wasm,
     },
     versus::{self, Load},
 };
@@ -95,6 +95,16 @@ enum Benchmark {
         /// Number of runs of each kind of wake.
         #[arg(long, default_value_t = 100)]
         runs: usize,
+    },
+    /// Hibernating, waking and moving a Python process, compared with CRIU by hand. Needs root,
+    /// `make deps` and python3.
+    Hibernate {
+        /// Number of alternating runs of each kind.
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+        /// Number of hibernated pods with which the agent's memory is measured.
+        #[arg(long, default_value_t = 1_000)]
+        pods: u64,
     },
     /// Running `true` in a container through each server, compared with `docker exec`.
     Commands {
@@ -382,6 +392,9 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
             text_only(tokio::task::block_in_place(|| measure_compat_apis(spec, runs))?)
         }
         Benchmark::Wake { runs } => text_only(measure_wake(spec, runs).await?.to_string()),
+        Benchmark::Hibernate { runs, pods } => {
+            text_only(measure_hibernation(spec, runs, pods).await?.to_string())
+        }
         Benchmark::Vms { runs, copies } => {
             text_only(measure_vms(spec, runs, copies.into()).await?.to_string())
         }
