@@ -41,8 +41,8 @@ pub mod report;
 pub mod sample;
 pub mod simulation;
 pub mod snapshots;
-pub mod volume_snapshots;
 pub mod sprint;
+pub mod volume_snapshots;
 
 pub mod checkers;
 pub use boss_verify::history;

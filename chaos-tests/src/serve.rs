@@ -40,8 +40,13 @@ impl Serve {
     /// The variables that E2B's SDKs read.
     #[must_use]
     pub fn e2b_variables(&self) -> Vec<(&'static str, PathBuf)> {
-        let names =
-            ["E2B_API_URL", "E2B_SANDBOX_URL", "E2B_VOLUME_API_URL", "E2B_API_KEY", "SSL_CERT_FILE"];
+        let names = [
+            "E2B_API_URL",
+            "E2B_SANDBOX_URL",
+            "E2B_VOLUME_API_URL",
+            "E2B_API_KEY",
+            "SSL_CERT_FILE",
+        ];
         let value = |name: &str| Some(PathBuf::from(self.variables.get(name)?.trim_matches('\'')));
         names.into_iter().filter_map(|name| Some((name, value(name)?))).collect()
     }

@@ -80,7 +80,9 @@ pub use self::{
     snapshot::{RestoreSnapshot, ServerConfig, Snapshot},
     token::{CreateToken, RevokeSubject, RevokeToken, Tokens},
     verify::{Faults, Verify},
-    volume::{CloneVolume, ListVolumes, MoveVolume, PurgeVolumes, RestoreVolume, SnapshotVolume, Volume},
+    volume::{
+        CloneVolume, ListVolumes, MoveVolume, PurgeVolumes, RestoreVolume, SnapshotVolume, Volume,
+    },
     wait::{Goal, Wait},
     workload::{
         Autoscale, Create, CreateWorkload, Expose, NewObject, Program, Rollout, RolloutStatus,

@@ -46,7 +46,10 @@ pub const KEYS: &[(&str, &str)] = &[
         "providers.process.user",
         "the user that process pods run as: a name, or user and group like `65534:65534`. If unset they run as the agent's user and can read its private key",
     ),
-    ("providers.container.criu", "CRIU 4.2 or later, for checkpoints; default `criu` in the `PATH`"),
+    (
+        "providers.container.criu",
+        "CRIU 4.2 or later, for checkpoints; default `criu` in the `PATH`",
+    ),
     (
         "providers.docker.socket",
         "the socket of Docker or podman; default `/var/run/docker.sock`. Without the section the provider is off",

@@ -44,6 +44,8 @@ const TIME_FIELDS: &[&str] = &[
     "expiresAt",
     "scheduleChangeTime",
     "lastUsedTime",
+    "capturedAt",
+    "verifiedAt",
 ];
 
 /// The map fields whose keys are chosen by the user and are never field names.
@@ -67,6 +69,7 @@ const USER_MAPS: &[&str] = &[
     "tagLabels",
     "tagAnnotations",
     "links",
+    "claims",
 ];
 
 /// Parses JSON text. Unlike in plain serde_json, a duplicate field is an error.

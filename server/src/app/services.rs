@@ -14,7 +14,6 @@ use boss_proto::{
     raft::v1::peer_server::PeerServer,
     v1::{
         accounting_server::AccountingServer, audit_server::AuditServer, auth_server::AuthServer,
-        storage_blobs_server::StorageBlobsServer,
         blobs_server::BlobsServer, build_contexts_server::BuildContextsServer,
         builds_server::BuildsServer, certificates_server::CertificatesServer,
         cluster_server::ClusterServer, commands_server::CommandsServer,
@@ -24,8 +23,8 @@ use boss_proto::{
         pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
         pools_server::PoolsServer, profiles_server::ProfilesServer,
         sandbox_classes_server::SandboxClassesServer, sandboxes_server::SandboxesServer,
-        server_join_server::ServerJoinServer, tokens_server::TokensServer,
-        volumes_server::VolumesServer,
+        server_join_server::ServerJoinServer, storage_blobs_server::StorageBlobsServer,
+        tokens_server::TokensServer, volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
@@ -265,8 +264,11 @@ impl Services {
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
-                StorageBlobsServer::new(StorageBlobsService::new(self.sessions.clone(), self.reads.clone()))
-                    .max_decoding_message_size(REQUEST_BYTES_MAX),
+                StorageBlobsServer::new(StorageBlobsService::new(
+                    self.sessions.clone(),
+                    self.reads.clone(),
+                ))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(HealthServer::new(HealthService::new(
                 self.reads.clone(),

@@ -20,8 +20,13 @@ use super::Identity;
 
 /// The services that apply the node restrictions themselves, or return only the caller's own
 /// information.
-const SERVICES: [&str; 5] =
-    ["/boss.v1.Registry/", "/boss.v1.Auth/", "/boss.v1.Tokens/", "/boss.v1.Blobs/", "/boss.v1.StorageBlobs/"];
+const SERVICES: [&str; 5] = [
+    "/boss.v1.Registry/",
+    "/boss.v1.Auth/",
+    "/boss.v1.Tokens/",
+    "/boss.v1.Blobs/",
+    "/boss.v1.StorageBlobs/",
+];
 /// The methods of other services that agents may call.
 const METHODS: [&str; 6] = [
     "/boss.v1.NetworkRules/Watch",
@@ -73,11 +78,9 @@ pub fn check_get(identity: &Identity, access: ObjectAccess<'_>) -> Result<(), St
         Kind::Node | Kind::Service => true,
         // An agent may learn that a pod or claim does not exist, because the object could have been
         // bound to its node.
-        Kind::Pod | Kind::PersistentVolumeClaim => {
-            record.is_none_or(|record| {
-                record.assigned_node().as_ref() == Some(node) || is_claim_from(record, node)
-            })
-        }
+        Kind::Pod | Kind::PersistentVolumeClaim => record.is_none_or(|record| {
+            record.assigned_node().as_ref() == Some(node) || is_claim_from(record, node)
+        }),
         // An earlier object with the same name may have nothing to do with this node's pods.
         Kind::Secret | Kind::ConfigMap => {
             !is_past

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     /// The source files that read the configuration.
-    const READERS: [&str; 7] = [
+    const READERS: [&str; 8] = [
         include_str!("../config.rs"),
         include_str!("audit.rs"),
         include_str!("compaction.rs"),
@@ -181,6 +181,7 @@ mod tests {
         include_str!("oidc.rs"),
         include_str!("proxy.rs"),
         include_str!("compat.rs"),
+        include_str!("../../bucket/src/settings.rs"),
     ];
 
     #[test]

@@ -72,7 +72,8 @@ impl Claims {
             let volume_node = volume_node.or_else(|| other.map(|(_, node)| node.clone()));
             let holder = other.map(|(other, _)| other.name.clone());
             let claim = stored.and_then(|record| record.claim());
-            let availability = ClaimAvailability::compute(claim, volume_node, &node_exists, holder).unless_moving(claim);
+            let availability = ClaimAvailability::compute(claim, volume_node, &node_exists, holder)
+                .unless_moving(claim);
             Claim { name: key.name, availability }
         };
         claim_keys(pod).map(claim).collect()

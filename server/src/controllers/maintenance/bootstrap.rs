@@ -137,7 +137,8 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
     let current_rules_without = |names: &[&str]| {
         let mut rules = desired.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|resource| resource != STORAGE_SNAPSHOTS && !names.contains(&&**resource));
+            resources
+                .retain(|resource| resource != STORAGE_SNAPSHOTS && !names.contains(&&**resource));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
@@ -593,19 +594,15 @@ mod tests {
         assert_eq!(verbs("poddisruptionbudgets"), [&READ[..], &WRITE].concat());
         assert_eq!(verbs("networkpolicies"), [&READ[..], &WRITE].concat());
 
-        for rule in &mut edit.rules {
-            rule.resources.retain(|resource| !ADDED_FOR_SANDBOXES.contains(&&**resource));
+        for added in [&[STORAGE_SNAPSHOTS], ADDED_FOR_SANDBOXES, ADDED_FOR_TENANTS] {
+            for rule in &mut edit.rules {
+                rule.resources.retain(|resource| !added.contains(&&**resource));
+            }
+            edit.rules
+                .retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
+            let repair_count = repairs(&registry_with([edit.clone()])).len();
+            assert_eq!(repair_count - count_built_ins_except("edit"), 1, "{added:?}");
         }
-        edit.rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
-        assert_eq!(
-            repairs(&registry_with([edit.clone()])).len() - count_built_ins_except("edit"),
-            1
-        );
-        for rule in &mut edit.rules {
-            rule.resources.retain(|resource| !ADDED_FOR_TENANTS.contains(&&**resource));
-        }
-        edit.rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
-        assert_eq!(repairs(&registry_with([edit])).len() - count_built_ins_except("edit"), 1);
     }
 
     #[test]
