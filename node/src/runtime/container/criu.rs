@@ -12,7 +12,8 @@ use tokio::process::Command;
 
 /// The oldest version that is used. Earlier ones cannot save sockets on current kernels.
 const VERSION_MIN: (u32, u32) = (4, 2);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The first run after a boot probes the kernel, which is slow on a busy or emulated host.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The node's CRIU.
 pub(super) struct Criu {
@@ -31,7 +32,11 @@ impl Criu {
     pub(super) async fn program(&self) -> Option<PathBuf> {
         let program = self.find()?;
         if self.checked().is_none_or(|(checked, works)| checked != program || !works) {
-            let result = check(&program).await;
+            // A timeout is not recorded, so that the check is repeated.
+            let Ok(result) = tokio::time::timeout(CHECK_TIMEOUT, check(&program)).await else {
+                tracing::warn!(program = %program.display(), "the check of CRIU has timed out");
+                return None;
+            };
             if let Err(problem) = &result {
                 tracing::warn!(program = %program.display(), problem, "CRIU is unusable, so containers cannot hibernate");
             }
@@ -41,7 +46,7 @@ impl Criu {
         self.checked().filter(|(_, works)| *works).map(|(program, _)| program)
     }
 
-    /// Whether a program has been installed since the last check.
+    /// Whether there is a program that has not been checked yet.
     pub(super) fn is_new(&self) -> bool {
         self.checked().is_none() && self.find().is_some()
     }
@@ -63,9 +68,7 @@ async fn check(program: &Path) -> Result<(), String> {
     let run = async |argument| {
         let mut command = Command::new(program);
         command.arg(argument).stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(CHECK_TIMEOUT, command.output()).await;
-        let output =
-            output.map_err(|_| "it does not respond")?.map_err(|error| error.to_string())?;
+        let output = command.output().await.map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if output.status.success() { Ok(text) } else { Err(text.trim().to_owned()) }
     };
