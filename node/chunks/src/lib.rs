@@ -1,7 +1,7 @@
 //! Incremental copies of directory trees, in content-defined chunks. Synchronous.
 //!
 //! A scan reads the files that differ from an earlier scan. [`Capture`] stores their chunks in
-//! encrypted blobs, which [`restore`] reads. [`send`] streams them to a [`Receiver`] instead. No
+//! encrypted blobs, which [`restore()`] reads. [`send`] streams them to a [`Receiver`] instead. No
 //! symbolic link is ever followed, neither in a tree that changes meanwhile nor in a manifest.
 
 mod apply;

@@ -112,7 +112,7 @@ async fn by_hand(dir: &Path, criu: &Path) -> Result<[Duration; 4], BoxError> {
     // In a PID namespace of its own, the process can be restored with its PID.
     let start = format!(
         "unshare --pid --fork setsid python3 program.py < /dev/null > /dev/null 2>&1 &
-         {READ_PAUSE}; tr -d ' ' < /proc/$!/task/$!/children > pid; sync"
+         ({READ_PAUSE}) > /dev/null; tr -d ' ' < /proc/$!/task/$!/children > pid; sync"
     );
     let steps = [
         "$0 dump --images-dir images --tree $(cat pid)",
