@@ -28,8 +28,8 @@ use crate::{
     tree::{Change, DEPTH_MAX, Entry, Extent, Stamp, TREE_BYTES_MAX, Xattr, is_plain_name},
 };
 
-/// A file that changed this recently may change again and keep its ctime, which has a granularity
-/// of up to a second.
+/// Some file systems store the ctime in whole seconds, so a file that is newer than this can change
+/// again without getting a new ctime. The next scan reads such a file again.
 const SETTLE_TIME: Duration = Duration::from_millis(1_050);
 
 /// The directories to copy.
