@@ -1,7 +1,9 @@
 //! The metadata files next to the log: the storage id and the marker for withholding votes.
 //!
 //! The storage id is generated randomly at the first start. It identifies a server that returns
-//! with an empty data directory and has therefore lost the entries that it acknowledged.
+//! with an empty data directory and has therefore lost the entries that it acknowledged. It ends
+//! in a checksum, so that a damaged file is not mistaken for another data directory. Other servers
+//! and earlier releases treat the whole id as opaque.
 
 use std::{io, path::Path};
 
@@ -12,8 +14,10 @@ use crate::config::ReadMode;
 
 /// The storage id file. It is in the log directory, so that losing the log also loses the id.
 const STORAGE_ID_FILE: &str = "folder-id";
-/// The size limit of the storage id file: four times the size of the ids that the server writes.
+/// The size limit of the storage id file.
 const BYTES_MAX: usize = 256;
+/// The length of the random part of an id. Earlier releases wrote only that part.
+const UUID_BYTES: usize = 36;
 /// An empty marker file, created at the first start in lease mode.
 const WITHHOLDS_VOTES_FILE: &str = "withholds-votes";
 
@@ -23,22 +27,31 @@ pub(super) fn load_or_create_storage_id(log_dir: &Path) -> io::Result<String> {
     match files::read_bounded(&path, BYTES_MAX) {
         Ok(bytes) => {
             let id = String::from_utf8(bytes).unwrap_or_default().trim().to_owned();
-            let is_valid = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_graphic());
-            let problem = || {
-                io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "the file contains no valid data directory id",
-                )
-            };
-            is_valid.then_some(id).ok_or_else(problem)
+            if is_valid(&id) {
+                return Ok(id);
+            }
+            let problem = format!(
+                "{STORAGE_ID_FILE} is damaged: check the disk, and then restore the file or replace the server"
+            );
+            Err(io::Error::new(io::ErrorKind::InvalidData, problem))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let new_id = Uid::random().to_string();
+            let new_id = with_checksum(Uid::random().as_str());
             files::write_atomic(&path, new_id.as_bytes(), files::PRIVATE)?;
             Ok(new_id)
         }
         Err(error) => Err(error),
     }
+}
+
+fn with_checksum(uuid: &str) -> String {
+    format!("{uuid}-{:08x}", crc32fast::hash(uuid.as_bytes()))
+}
+
+fn is_valid(id: &str) -> bool {
+    !id.is_empty()
+        && id.bytes().all(|byte| byte.is_ascii_graphic())
+        && (id.len() <= UUID_BYTES || id == with_checksum(&id[..UUID_BYTES]))
 }
 
 /// Whether the server must withhold its vote after each start. This is permanent once the server
@@ -77,6 +90,27 @@ mod tests {
             io::ErrorKind::InvalidData
         );
         assert_eq!(std::fs::read(dir.path().join(STORAGE_ID_FILE)).unwrap(), [0xff, 0, 1]);
+    }
+
+    #[test]
+    fn every_flipped_bit_of_a_storage_id_is_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = load_or_create_storage_id(dir.path()).unwrap();
+        for bit in 0..id.len() * 8 {
+            let mut damaged = id.clone().into_bytes();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(dir.path().join(STORAGE_ID_FILE), damaged).unwrap();
+            let loaded = load_or_create_storage_id(dir.path());
+            assert_eq!(loaded.map_err(|error| error.kind()), Err(io::ErrorKind::InvalidData));
+        }
+    }
+
+    #[test]
+    fn a_storage_id_without_a_checksum_stays_as_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = Uid::random().to_string();
+        std::fs::write(dir.path().join(STORAGE_ID_FILE), format!("{id}\n")).unwrap();
+        assert_eq!(load_or_create_storage_id(dir.path()).unwrap(), id);
     }
 
     #[test]
