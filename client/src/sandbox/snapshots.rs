@@ -262,7 +262,8 @@ impl Sandbox {
 
 /// An older server drops the field, and would lose the processes without saying so.
 fn memory_unsupported() -> Error {
-    precondition_error("the server is too old to save the memory: upgrade it".to_owned())
+    let detail = Detail::new("the server is too old to save the memory: upgrade it");
+    crate::Error::Invalid { detail, field: "spec.memory".to_owned() }.into()
 }
 
 fn into_snapshot(object: v1::Object) -> Result<v1::PodSnapshot, Error> {

@@ -380,9 +380,9 @@ fn is_refused(error: &Error) -> bool {
 /// Whether the sandbox's node or the cluster cannot save memory at all. A checkpoint that fails is
 /// reported instead, because the copy would silently lack the processes.
 pub(super) fn lacks_memory_snapshots(error: &Error) -> bool {
-    error.api().is_some_and(|error| {
-        let text = error.to_string();
-        text.contains("spec.memory") || text.contains("too old to save the memory")
+    error.api().is_some_and(|error| match error {
+        boss_client::Error::Invalid { field, .. } => field == "spec.memory",
+        other => other.detail().reason == "UPGRADE_PENDING",
     })
 }
 
