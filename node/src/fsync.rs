@@ -43,6 +43,12 @@ pub(crate) fn sync_changed_since(root: &Path, since: i64) -> io::Result<()> {
     }
 }
 
+/// Starts writing the dirty pages below `root`, so that a later sync has less to wait for. Blocks.
+pub(crate) fn start_tree_writeback(root: &Path) {
+    // The sync reports errors.
+    let _ = walk(root, i64::MIN, start_writeback);
+}
+
 /// Visits regular files and directories. Other entries become durable with their directory.
 fn walk(root: &Path, since: i64, visit: fn(&File) -> io::Result<()>) -> io::Result<()> {
     let mut pending = vec![root.to_owned()];

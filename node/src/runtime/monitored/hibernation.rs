@@ -1,8 +1,10 @@
 //! Hibernates sandboxes, and takes in the files of a sandbox from another node.
 
 use std::{
+    convert::Infallible,
     fs, io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use boss_proto::intent::Reason;
@@ -26,6 +28,7 @@ const LAYER: &str = "layer";
 const ORIGIN: &str = "origin";
 /// The file in [`ORIGIN`].
 const ORIGIN_FILE: &str = "origin.json";
+const WRITEBACK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// What another node must know about exported files.
 #[derive(Serialize, Deserialize)]
@@ -66,8 +69,11 @@ impl Monitored {
             Suspension::Freezer => Some(self.freeze_in_place(id).await?),
             Suspension::Custom(_) | Suspension::Unsupported => None,
         };
-        self.provider.hibernate(dir, freezer).await?;
-        self.request_stop(id, std::time::Duration::ZERO).await
+        tokio::select! {
+            saved = self.provider.hibernate(dir, freezer) => saved?,
+            never = write_back_continuously(Checkpoint::of_pod(dir)) => match never {},
+        }
+        self.request_stop(id, Duration::ZERO).await
     }
 
     /// Returns the directories that another node needs to continue the sandbox, by name.
@@ -136,6 +142,16 @@ impl Monitored {
             move_if_present(&from.join(name), to).map_err(create_failed)?;
         }
         self.provider.import_layer(&plan, &layer, origin.first_host_id).await
+    }
+}
+
+/// Writes a checkpoint to disk while it is being taken. Syncing it only afterwards would take as long
+/// again.
+async fn write_back_continuously(checkpoint: Checkpoint) -> Infallible {
+    loop {
+        tokio::time::sleep(WRITEBACK_INTERVAL).await;
+        let dir = checkpoint.dir().to_owned();
+        let _ = tokio::task::spawn_blocking(move || fsync::start_tree_writeback(&dir)).await;
     }
 }
 
