@@ -272,6 +272,11 @@ pub trait Runtime: SandboxStore {
         Err(Error::hibernation_unsupported(self.description().name()))
     }
 
+    /// Returns the host PIDs of the processes that CRIU would save for the sandbox. Blocks.
+    fn checkpoint_processes(&self, _id: &SandboxId) -> Vec<u32> {
+        Vec::new()
+    }
+
     /// Moves the exported directories in `from` into a sandbox that never runs. The pod's next
     /// sandbox takes them over.
     fn import<'a>(&'a self, _spec: &'a Spec, _from: &'a Path) -> BoxFuture<'a, Result<(), Error>> {

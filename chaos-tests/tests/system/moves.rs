@@ -12,10 +12,11 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::{
-    Sandbox,
+    Query, Sandbox,
     sandbox::{Command, CommandOptions},
+    watch::Item,
 };
-use boss_proto::{hibernation, lifetime, v1};
+use boss_proto::{hibernation, kind::Kind, lifetime, object::Resource, quantity::Bytes, v1};
 
 use crate::{
     hibernation::{assert_continues, assert_fails, cluster, event, large_counter, start},
@@ -72,6 +73,7 @@ fn a_container_moves_on_request_for_a_drain_and_to_wake() {
     let run_cases = async || {
         let Some(cluster) = cluster(spec, |_| ()).await else { return };
         Box::pin(a_move_keeps_processes_files_commands_and_handles(&cluster)).await;
+        Box::pin(only_changed_memory_is_sent_during_the_pause(&cluster)).await;
         Box::pin(a_pod_wakes_elsewhere_if_its_node_is_full(&cluster)).await;
         wait_until_no_snapshot_is_left(&cluster).await;
     };
@@ -129,6 +131,39 @@ async fn a_move_keeps_processes_files_commands_and_handles(cluster: &Cluster) {
     assert_fails(&bossctl, &format!("drain {source}"), "needs --force").await;
     assert_continues(&agent, &second).await;
     bossctl.succeed(&["uncordon", &source, target]).await;
+}
+
+async fn only_changed_memory_is_sent_during_the_pause(cluster: &Cluster) {
+    const MEMORY_BYTES: u64 = 16 << 20;
+    let client = cluster.client(1);
+    let sandbox = start(&client, counter("large")).await;
+    // dd holds its block in memory until the pipe is read.
+    let script = format!(
+        "busybox dd if=/dev/urandom of=/block bs={MEMORY_BYTES} count=1
+        busybox dd if=/block bs={MEMORY_BYTES} | {{
+            busybox dd bs=1 count=1; : > /held; until test -e /go; do sleep 0.05; done; cat
+        }} | busybox cmp - /block"
+    );
+    let command = Command::new(["sh", "-c", &script]);
+    let command = sandbox.start_command(command, CommandOptions::default()).await.unwrap();
+    shell(&sandbox, "until test -e /held; do sleep 0.05; done").await.unwrap();
+    wait_until_no_snapshot_is_left(cluster).await;
+    let mut watch = client.watch(Query::all(Kind::StorageSnapshot));
+    watch.next().await.unwrap();
+    sandbox.move_to(None).await.unwrap();
+    let last = loop {
+        if let Item::Event { object, .. } = watch.next().await.unwrap()
+            && let Some(status) = v1::StorageSnapshot::try_from_object(object).unwrap().status
+            && status.memory
+        {
+            break status;
+        }
+    };
+    let [size, sent] = [&last.size, &last.uploaded].map(|text| text.parse::<Bytes>().unwrap().0);
+    assert!(size > 2 * MEMORY_BYTES && sent < MEMORY_BYTES / 2, "{last:?}");
+    shell(&sandbox, ": > /go").await.unwrap();
+    assert_eq!(command.wait().await.unwrap().exit_code, Some(0));
+    sandbox.remove(Some(0)).await.unwrap();
 }
 
 async fn a_pod_wakes_elsewhere_if_its_node_is_full(cluster: &Cluster) {

@@ -11,6 +11,7 @@ mod changes;
 mod manifest;
 mod restore;
 mod scan;
+mod seed;
 mod sys;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ pub use self::{
     manifest::{Index, Manifest},
     restore::restore,
     scan::Source,
+    seed::SEED_ROOT,
 };
 
 /// The reason why a tree cannot be read or written.

@@ -47,6 +47,10 @@ impl Source {
         Self { roots, is_cancelled: AtomicBool::new(false), settle_time: SETTLE_TIME }
     }
 
+    pub(crate) fn has_root(&self, name: &str) -> bool {
+        self.roots.iter().any(|(root, _)| root == name)
+    }
+
     /// Makes running and later scans fail.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);

@@ -313,3 +313,44 @@ fn a_scan_follows_no_link_in_a_tree_that_changes_and_can_be_cancelled() {
     assert!(matches!(cancelled, Err(Error::Cancelled)));
     assert!(Receiver::open(&fixture.path("staged")).unwrap().finish().is_err());
 }
+
+#[test]
+fn the_chunks_of_a_seed_are_reused_at_any_offset_and_the_seed_is_removed() {
+    let mut fixture = Fixture::new();
+    let seeds = fixture.path("seeds");
+    fs::create_dir(&seeds).unwrap();
+    let mut data = noise("memory", 12 * MIB);
+    let with_seeds = Source::new(vec![(SEED_ROOT.to_owned(), seeds.clone())]);
+    let source = std::mem::replace(&mut fixture.source, with_seeds);
+    // A seed that is sent again must not be copied from itself.
+    for _ in 0..2 {
+        data.rotate_right(MIB);
+        fs::write(seeds.join("7"), &data).unwrap();
+        fixture.stage();
+    }
+    fixture.source = source;
+    data[5 * MIB] ^= 1;
+    fs::write(fixture.path("source/pages"), [noise("new", 4_096), data].concat()).unwrap();
+    let (_, sent_bytes) = fixture.check(None);
+    assert!(sent_bytes < MIB as u64, "{sent_bytes}");
+    assert!(!fixture.path("staged").join(SEED_ROOT).exists());
+}
+
+#[test]
+fn only_regular_files_among_the_seeds_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let seeds = dir.path().join(SEED_ROOT);
+    fs::create_dir(&seeds).unwrap();
+    fs::write(dir.path().join("outside"), "other").unwrap();
+    fs::write(seeds.join("file"), "seed").unwrap();
+    symlink("../outside", seeds.join("link")).unwrap();
+    mknodat(CWD, seeds.join("fifo"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+    let mut reader = seed::SeedReader::new(dir.path());
+    let chunk = |name: &str| seed::SeedChunk { name: name.into(), offset: 1 };
+    assert_eq!(reader.read(&chunk("file"), 3).unwrap(), b"eed");
+    for (name, len) in
+        [("../outside", 3), ("link", 3), ("fifo", 3), ("file", 4), ("file", u64::MAX)]
+    {
+        assert!(reader.read(&chunk(name), len).is_err(), "{name} {len}");
+    }
+}

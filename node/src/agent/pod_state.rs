@@ -6,7 +6,7 @@ use boss_base::clock::SystemClock;
 use boss_proto::{ids::Uid, intent::Reason};
 use boss_sandbox::checkpoint;
 
-use super::{VOLUMES_DIR, freezes::Freeze, sandbox_index::SandboxIndex};
+use super::{VOLUMES_DIR, freezes::Freeze, sandbox::Sandbox, sandbox_index::SandboxIndex};
 use crate::runtime::{Error, Paused};
 
 /// The state of one pod.
@@ -15,6 +15,8 @@ pub(crate) struct PodExport {
     pub(crate) roots: Vec<(String, PathBuf)>,
     /// Whether they include the checkpoint of the hibernated pod.
     pub(crate) has_memory: bool,
+    /// The sandbox that has the files.
+    pub(crate) sandbox: Sandbox,
     index: SandboxIndex,
     uid: Uid,
 }
@@ -56,7 +58,7 @@ impl SandboxIndex {
             roots.extend(
                 volumes.filter(|dir| dir.exists()).map(|dir| (VOLUMES_DIR.to_owned(), dir)),
             );
-            Ok(PodExport { roots, has_memory, index, uid })
+            Ok(PodExport { roots, has_memory, sandbox, index, uid })
         };
         tokio::task::spawn_blocking(export).await.map_err(|_| no_files())?
     }

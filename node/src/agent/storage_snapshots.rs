@@ -4,6 +4,7 @@
 mod calls;
 mod capture;
 mod fetch;
+mod memory;
 mod review;
 mod transfer;
 
@@ -25,7 +26,7 @@ use crate::{
 
 /// The name under which a snapshot holds the files of a claim.
 pub(crate) const CLAIM_ROOT: &str = "data";
-/// The directory for temporary blobs, in the directory of a snapshot.
+/// The directory for temporary blobs or seeds, in the directory of a snapshot.
 const SCRATCH_DIR: &str = "scratch";
 
 /// The reason why a snapshot cannot be taken, stored or restored.

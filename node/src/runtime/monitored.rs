@@ -411,6 +411,13 @@ impl Runtime for Monitored {
         self.export_sandbox(id)
     }
 
+    fn checkpoint_processes(&self, id: &SandboxId) -> Vec<u32> {
+        let uses_criu = matches!(self.provider.suspension(), super::Suspension::Freezer);
+        let plan = self.read_plan(id).ok().flatten().filter(|_| uses_criu);
+        let group = plan.and_then(|plan| plan.cgroups.into_iter().next());
+        group.map(|group| boss_sandbox::cgroup::members(&group.dir)).unwrap_or_default()
+    }
+
     fn import<'a>(&'a self, spec: &'a Spec, from: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(self.import_sandbox(spec, from))
     }

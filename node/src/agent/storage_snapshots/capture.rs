@@ -22,7 +22,7 @@ const PAUSES_MAX: usize = 3;
 pub(super) struct OpenSource {
     pub(super) files: Arc<Source>,
     /// `None` for a claim.
-    export: Option<PodExport>,
+    pub(super) export: Option<PodExport>,
     uid: Uid,
 }
 

@@ -4,17 +4,20 @@
 use std::{fs, io, path::Path, sync::Arc};
 
 use boss_base::files::{PRIVATE, create_private_directory, sync_directory, write_atomic};
-use boss_chunks::{Manifest, Receiver, Sent, Source};
+use boss_chunks::{Manifest, Receiver, SEED_ROOT, Sent, Source};
 use boss_proto::v1::{
     CapturedStorage, ReceiveChangesCall, SendChangesCall, StorageAnswer, StorageSource,
 };
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::{Error, StorageSnapshots, calls::Output, fetch::create_atomically};
+use super::{
+    Error, Locked, SCRATCH_DIR, StorageSnapshots, calls::Output, capture::OpenSource,
+    fetch::create_atomically, memory,
+};
 use crate::{
     agent::sandbox_index::SandboxIndex,
-    volumes::snapshots::{SnapshotStore, check_free_space},
+    volumes::snapshots::{Scratch, SnapshotStore, check_free_space},
 };
 
 /// The manifest of what was sent, in the directory of the snapshot on the source.
@@ -36,12 +39,15 @@ impl StorageSnapshots {
         if let Some(captured) = earlier.filter(|_| call.staged_uid == uid) {
             return Ok(captured);
         }
-        let source = self.open_source(&call.source.unwrap_or_default(), index).await?;
+        let mut source = self.open_source(&call.source.unwrap_or_default(), index).await?;
+        let seeds = self.add_memory_as_seeds(&locked, &mut source).await;
         let memory = source.has_memory();
         let captured_at_ms = self.clock.unix_millis();
         let files = Arc::clone(&source.files);
         let output = output.clone();
         let send = move |store: &SnapshotStore, _: &Path| {
+            // They are removed on this thread, because that blocks.
+            let _seeds = seeds;
             let staged =
                 store.directory(&call.staged_uid).and_then(|dir| fs::read(dir.join(SENT_FILE)));
             // Without the list of what the target has, everything is sent.
@@ -61,6 +67,29 @@ impl StorageSnapshots {
             Ok(captured)
         })
         .await
+    }
+
+    /// Adds the memory of a running container to the source, so that only its changes are sent
+    /// while the pod is paused. The result holds the files.
+    async fn add_memory_as_seeds(
+        &self,
+        locked: &Locked,
+        source: &mut OpenSource,
+    ) -> Option<Scratch> {
+        let export = source.export.as_ref().filter(|export| !export.has_memory)?;
+        let sandbox = export.sandbox.clone();
+        let copied = self.run_locked(locked, move |_, dir| {
+            let seeds = Scratch::create(dir.join(SCRATCH_DIR))?;
+            memory::copy(|| sandbox.runtime.checkpoint_processes(&sandbox.id), &seeds.0)?;
+            Ok(seeds)
+        });
+        let seeds = copied.await.inspect_err(|error| {
+            tracing::warn!(%error, "cannot pre-copy the pod's memory, so its move pauses it longer");
+        }).ok()?;
+        let mut roots = export.roots.clone();
+        roots.push((SEED_ROOT.to_owned(), seeds.0.clone()));
+        source.files = Arc::new(Source::new(roots));
+        Some(seeds)
     }
 
     pub(super) async fn receive_changes(
