@@ -6,7 +6,7 @@ use std::{io, path::PathBuf};
 use boss_proto::{key::Key, kind::Kind, limits::SANDBOX_VALUES_BYTES_MAX};
 
 use super::{identity::service_accounts, volumes::claims};
-use crate::volumes::UnknownType;
+use crate::volumes::{self, UnknownType};
 
 /// The reason why a container cannot start yet. Its status shows the message.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +56,8 @@ pub(crate) enum ConfigError {
     #[error("subPath {} not found in volume {volume:?}, which has {}", .path.display(), .entries.join(", "))]
     NoSubPath { volume: String, path: PathBuf, entries: Vec<String> },
 
+    #[error("volume {name:?}: {source}")]
+    SetUpVolume { name: String, source: volumes::Error },
     #[error(transparent)]
     WriteVolume(io::Error),
     #[error("cannot create the mount point {}: {source}", .target.display())]

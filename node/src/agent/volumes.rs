@@ -384,14 +384,14 @@ impl PodVolumes {
         let uid = pod_uid(pod);
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let group = context.and_then(|context| context.fs_group);
-        let write = move |(name, content): (String, Content)| {
-            let source = volumes
-                .put(&uid, &name, &content, group)
-                .map_err(|error| io::Error::other(format!("volume {name:?}: {error}")))?;
-            Ok(PreparedVolume { name, content, source })
+        let write = move |(name, content): (String, Content)| match volumes
+            .put(&uid, &name, &content, group)
+        {
+            Ok(source) => Ok(PreparedVolume { name, content, source }),
+            Err(source) => Err(ConfigError::SetUpVolume { name, source }),
         };
-        let written = self.run_blocking(move || contents.into_iter().map(write).collect());
-        written.await.map_err(ConfigError::WriteVolume)
+        let written = self.run_blocking(move || Ok(contents.into_iter().map(write).collect()));
+        written.await.map_err(ConfigError::WriteVolume)?
     }
 
     /// Builds the contents of the service account volume.

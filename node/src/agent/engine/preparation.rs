@@ -152,7 +152,12 @@ impl Preparation {
 /// Builds the wait reason for a configuration error. Process pods keep the reason that they showed
 /// in releases without containers.
 fn config_wait_reason(error: &ConfigError, spec: &Spec) -> WaitReason {
+    // After a restore or a reset, the node is still removing the previous pod. Clients would take a
+    // configuration error as final.
+    let is_transient =
+        matches!(error, ConfigError::SetUpVolume { source: crate::volumes::Error::ClaimInUse, .. });
     let waiting = match spec.workload {
+        Workload::Container(_) if is_transient => "ContainerCreating",
         Workload::Process => Reason::ConfigMissing.as_str(),
         Workload::Container(_) => "CreateContainerConfigError",
     };
