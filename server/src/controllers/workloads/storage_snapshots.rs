@@ -78,11 +78,8 @@ impl<'a> Round<'a> {
         let nodes = view.list(Kind::Node, None).filter_map(|record| {
             let node = record.node()?;
             let is_cordoned = is_cordoned(node);
-            let node = SnapshotNode {
-                is_ready: is_ready(node),
-                accepts_copies: !is_cordoned,
-                is_cordoned,
-            };
+            // With one copy, a scheduled snapshot would displace the earlier ones that have two.
+            let node = SnapshotNode { is_ready: is_ready(node), accepts_copies: true, is_cordoned };
             Some((record.key.name.clone(), node))
         });
         Self { view, now_ms, nodes: nodes.collect(), snapshots: lookup::all(view, None) }

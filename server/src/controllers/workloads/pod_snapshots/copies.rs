@@ -12,7 +12,7 @@ use boss_proto::{snapshots::Phase, v1::PodSnapshotStatus};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SnapshotNode {
     pub(crate) is_ready: bool,
-    /// Whether the node's agent can store snapshots and the node is not cordoned.
+    /// Whether the node can get new copies. A cordoned one does only if no other node can.
     pub(crate) accepts_copies: bool,
     /// Whether the node is cordoned, in which case its copies are moved to other nodes.
     pub(crate) is_cordoned: bool,
@@ -79,10 +79,16 @@ pub(crate) fn plan(
             .iter()
             .filter(|(name, node)| node.is_ready && node.accepts_copies && is_free(name));
         let mut free: Vec<String> = free.map(|(name, _)| name.clone()).collect();
-        free.sort_by_cached_key(|name| rank(uid, name));
+        free.sort_by_cached_key(|name| (is_cordoned(name), rank(uid, name)));
         pending.extend(free);
     }
     pending.truncate(shortfall);
+    // A copy is never moved from one cordoned node to another.
+    while live.len() + pending.len() > desired
+        && let Some(index) = pending.iter().rposition(is_cordoned)
+    {
+        pending.remove(index);
+    }
     let unsynced =
         live.iter().filter(|name| !is_durable(name) && !reports.failing.contains_key(*name));
     let store_targets = unsynced.chain(&pending).cloned().collect();
@@ -202,6 +208,23 @@ mod tests {
         let reports = NodeReports { stored: node_names("a"), failing, ..NodeReports::default() };
         assert_eq!(plan("uid", 2, &mut status, &nodes("abc"), &reports), ["c"]);
         assert_eq!(status.message, "node b failed to store the snapshot: the disk is full");
+    }
+
+    #[test]
+    fn a_cordoned_node_gets_a_copy_only_as_a_last_resort() {
+        for (registered, holders, expected) in
+            [("ab", "a", "b"), ("abcd", "a", "d"), ("abc", "ab", "")]
+        {
+            let mut all = nodes(registered);
+            for (name, node) in &mut all {
+                node.is_cordoned = name == "b" || name == "c";
+            }
+            let phase = Phase::Ready.to_string();
+            let mut status =
+                PodSnapshotStatus { phase, nodes: node_names(holders), ..Default::default() };
+            let targets = plan("uid", 2, &mut status, &all, &NodeReports::default());
+            assert_eq!(targets.concat(), expected, "{registered}");
+        }
     }
 
     #[test]
