@@ -327,6 +327,7 @@ impl AdmissionContext<'_> {
             decision => decision?,
         }
         built_in::check_delete(&key)?;
+        self.check_snapshot_delete(&key)?;
         let stored = self.view.get(&key);
         checks::check_grace_period(grace_period_seconds)?;
         if v1::Propagation::try_from(propagation).is_err() {

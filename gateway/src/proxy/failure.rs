@@ -55,7 +55,7 @@ pub enum Failure {
     #[error("the pod is not ready; try again later")]
     NotReady,
     /// The pod is not running (503).
-    #[error("the pod is stopped, suspended or terminated")]
+    #[error("the pod is stopped, suspended or terminated, or cannot be woken: see its events")]
     NotRunning,
     /// The server cannot authorize the request now (503).
     #[error("this server cannot check permissions now; try again later")]

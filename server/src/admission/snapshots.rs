@@ -173,6 +173,29 @@ impl AdmissionContext<'_> {
         Ok(())
     }
 
+    /// Rejects the deletion of a snapshot that a hibernated pod needs to wake. A pod that has run on
+    /// its node has its own reference to the files.
+    pub(super) fn check_snapshot_delete(&self, key: &Key) -> Result<(), Refusal> {
+        if key.kind != Kind::PodSnapshot || self.is_server() {
+            return Ok(());
+        }
+        let needs_snapshot = |pod: &Pod| {
+            hibernation::restored_from(pod)?;
+            let has_run =
+                pod.status.as_ref()?.attempt > 0 && hibernation::restore_failure(pod).is_none();
+            Some(!has_run && snapshots::used_by(pod.spec.as_ref()?).any(|name| name == key.name))
+        };
+        let dependent = self.view.list(Kind::Pod, Some(&key.namespace)).find(|record| {
+            record.is_pod_matching(|pod| {
+                pod.uses_snapshot && !pod.is_terminating && !pod.phase.is_terminal()
+            }) && record.inspect_pod(needs_snapshot) == Some(true)
+        });
+        dependent.map_or(Ok(()), |pod| {
+            let problem = format!("pod {} cannot wake without this snapshot", pod.key.name);
+            Err(Refusal::invalid("metadata.name", problem, "resume or delete the pod first"))
+        })
+    }
+
     /// Only servers may write a snapshot's status, because it determines the snapshot's blobs and
     /// the nodes that receive them.
     pub(super) fn check_snapshot_status(&self) -> Result<(), Refusal> {

@@ -10,6 +10,7 @@ use boss_chaos_tests::{
     snapshots::shell,
     wait,
 };
+use boss_client::Sandbox;
 use boss_proto::{hibernation, lifetime, storage_snapshots, v1};
 
 use super::{node_of, wait_until_no_snapshot_is_left, with_claim};
@@ -59,6 +60,66 @@ async fn a_pod_in_the_bucket_outlives_its_node() {
     assert!(hibernation::is_in_bucket(&agent.hibernate(None).await.unwrap()));
     bossctl.succeed(&["resume", "agent"]).await;
     assert_continues(&agent, &second).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_takes_the_snapshot_that_it_started_from_into_the_bucket() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+    let Some(mut cluster) = cluster(spec, |cluster| bucket.configure(cluster, "")).await else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    // This node gets no copy of the snapshots.
+    bossctl.succeed(&["cordon", "node-2"]).await;
+    let source = start(&cluster.client(1), counter("source")).await;
+    let first = read(&source).await.unwrap();
+    let name = bossctl.succeed(&["fork", "source", "--memory"]).await;
+    let fork = Sandbox::named(&cluster.client(1), "default", name.trim());
+    bossctl.succeed(&["suspend", "--hibernate", "--bucket", name.trim()]).await;
+    assert_fails(&bossctl, "delete podsnapshots --all", "cannot wake without").await;
+
+    bossctl.succeed(&["snapshot", "create", "source", "saved", "--memory"]).await;
+    bossctl.succeed(&["snapshot", "restore", "source", "saved"]).await;
+    bossctl.succeed(&["delete", "podsnapshot", "saved"]).await;
+    assert_fails(&bossctl, "suspend --hibernate --bucket source", "was deleted").await;
+    assert_continues(&source, &first).await;
+
+    lose_node(&mut cluster, "node-1").await;
+    bossctl.succeed(&["uncordon", "node-2"]).await;
+    assert_continues(&fork, &first).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_waits_until_the_previous_pod_has_released_its_claim() {
+    let Some(cluster) = cluster(Spec { servers: 1, nodes: 1, ..Spec::default() }, |_| ()).await
+    else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    let agent = start(&cluster.client(1), with_claim(&cluster, counter("agent")).await).await;
+    bossctl.succeed(&["snapshot", "create", "agent", "saved"]).await;
+    for _ in 0..8 {
+        // Many files make the removal of the previous pod slow.
+        shell(&agent, "for n in $(busybox seq 1000); do : > /$n; done").await.unwrap();
+        bossctl.succeed(&["snapshot", "restore", "agent", "saved"]).await;
+        shell(&agent, "test ! -e /1").await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_snapshot_has_two_copies_while_the_other_node_is_cordoned() {
+    let Some(cluster) = cluster(Spec { servers: 1, nodes: 2, ..Spec::default() }, |_| ()).await
+    else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["cordon", "node-2"]).await;
+    start(&cluster.client(1), with_claim(&cluster, counter("agent")).await).await;
+    bossctl.succeed(&["volume", "snapshot", "agent", "saved"]).await;
+    let (snapshots, _) = cluster.admin().list::<v1::StorageSnapshot>("default").await.unwrap();
+    assert_eq!(snapshots[0].status.as_ref().unwrap().nodes, ["node-1", "node-2"]);
+    bossctl.succeed(&["drain", "node-2"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

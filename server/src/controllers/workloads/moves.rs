@@ -158,6 +158,9 @@ impl Moves {
                         .push((Write::create(snapshot), Followup::Step(Arc::clone(record), None)));
                 }
             }
+            Step::UpdateImage(write) => {
+                writes.push((*write, Followup::Step(Arc::clone(record), None)))
+            }
             Step::ChooseTarget | Step::Replace { .. } => {}
         }
         Some(now_ms + RETRY_MS)

@@ -4,15 +4,18 @@
 use boss_proto::{
     hibernation::{self, FAILURE, Location, MovePhase},
     intent::{PodPhase, Reason, RunState},
+    key::Key,
     kind::Kind,
     lifetime::{self, Suspension},
     object::Resource,
-    pod_restart,
-    v1::{Pod, PodMove, Service},
+    pod_restart, snapshots,
+    storage_snapshots::Location as SnapshotLocation,
+    v1::{Pod, PodMove, PodSnapshot, Service},
 };
 use boss_raft::state::{Record, View};
 
 use super::{
+    RETRY_MS,
     copies::{self, Copies, Progress, UPLOAD_RETRY_MS},
     plan::{self, Note, Step, can_hibernate, with_run_state},
 };
@@ -96,6 +99,12 @@ fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
         Progress::Pending => retry,
         Progress::Failed(problem) => report_upload_failure(pod, &problem).unwrap_or(retry),
         Progress::Ready => {
+            let mut images = pod.spec.iter().flat_map(snapshots::used_by);
+            match images.find_map(|name| upload_image(view, record, name, now_ms).transpose()) {
+                Some(Ok(step)) => return Some(step),
+                Some(Err(problem)) => return report_upload_failure(pod, &problem).or(Some(retry)),
+                None => {}
+            }
             let note = Note::normal(
                 "StoredInBucket",
                 format!("the pod has left node {}, and wakes on any node", progress.source_node),
@@ -103,6 +112,43 @@ fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
             plan::replace(pod, &copies, progress, Some(note))
         }
     })
+}
+
+/// Returns the next step that stores a PodSnapshot of the pod in the bucket, or `None` if it is there.
+/// The pod's own files are only a layer on top of it.
+fn upload_image(
+    view: &View,
+    pod: &Record,
+    name: &str,
+    now_ms: u64,
+) -> Result<Option<Step>, String> {
+    let created_ms =
+        |record: &Record| record.metadata().creation_timestamp.as_ref().map(lifetime::unix_ms);
+    let (record, snapshot) = view
+        .get(&Key::new(Kind::PodSnapshot, &*pod.key.namespace, name))
+        .filter(|record| !record.is_terminating() && created_ms(record) <= created_ms(pod))
+        .and_then(|record| Some((record, PodSnapshot::from_object(&record.object)?)))
+        .ok_or_else(|| format!("snapshot {name}, which it started from, was deleted or is newer than the pod: use the location Node"))?;
+    if let Some(problem) = snapshots::obstacle(snapshot) {
+        return Err(problem);
+    }
+    let mut snapshot = snapshot.clone();
+    let status = snapshot.status.get_or_insert_default();
+    let location = &mut snapshot.spec.get_or_insert_default().location;
+    match location.parse() {
+        _ if status.in_bucket => Ok(None),
+        Ok(SnapshotLocation::Bucket) if status.reason.starts_with("Bucket") => {
+            Err(format!("cannot upload snapshot {name}: {}", status.message))
+        }
+        Ok(SnapshotLocation::Bucket) => Ok(Some(Step::Wait(now_ms + RETRY_MS))),
+        Ok(SnapshotLocation::Peers) => Err(format!(
+            "it started from snapshot {name}, whose location is Peers: change that to Bucket"
+        )),
+        Err(_unset) => {
+            *location = SnapshotLocation::Bucket.to_string();
+            Ok(Some(Step::UpdateImage(Box::new(Write::update(record, snapshot)))))
+        }
+    }
 }
 
 /// Records why a hibernated pod stays on its node, unless the pod says so already.

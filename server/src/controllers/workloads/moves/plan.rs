@@ -22,7 +22,7 @@ use super::{
     hibernation,
 };
 use crate::{
-    controllers::events::EventType,
+    controllers::{events::EventType, leader::Write},
     derived_pod::{self, Derivation},
     scheduler::state::is_ready,
 };
@@ -39,6 +39,8 @@ pub(super) enum Step {
     /// Ask the scheduler, and continue with [`with_target`].
     ChooseTarget,
     Create(Vec<StorageSnapshot>),
+    /// Change a PodSnapshot that the pod started from.
+    UpdateImage(Box<Write>),
     /// Replace the pod with its successor.
     Replace {
         run_state: String,

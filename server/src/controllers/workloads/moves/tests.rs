@@ -70,6 +70,7 @@ fn settle(cluster: &mut TestCluster) {
                     .commit(create.with_state(&run_state, *status).replace_if_unchanged(&record));
                 assert!(matches!(outcome, Err(Outcome::Txn { .. })), "{outcome:?}");
             }
+            Some(Step::UpdateImage(write)) => drop(cluster.commit(*write).unwrap()),
             Some(Step::Wait(_) | Step::ChooseTarget) | None => return,
         }
     }
