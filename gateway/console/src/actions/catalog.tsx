@@ -45,7 +45,7 @@ export function actionsOf(item: Item, can: Can): Action[] {
     const state = item.cells.STATUS ?? "";
     const hasEnded = ["Succeeded", "Failed", "Init:Error"].includes(state);
     const isStopped = ["Stopped", "Expired"].includes(state);
-    const isSuspended = ["Suspended", "Idle"].includes(state);
+    const isSuspended = ["Suspended", "Hibernated", "Idle"].includes(state);
     if (mayPatch && state !== "Terminating") {
       if (isStopped || (hasEnded && !item.owner)) addAction("Start", "Started", () => call("start", podOf(item)));
       if (isSuspended) addAction("Resume", "Resumed", () => call("resume", podOf(item)));

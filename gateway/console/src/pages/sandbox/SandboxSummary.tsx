@@ -111,7 +111,8 @@ function ContainerRow({ pod, container }: { pod: Pod; container: Container }) {
   const statuses = [...(pod.status?.containerStatuses ?? []), ...(pod.status?.initContainerStatuses ?? [])];
   const { state, lastState, ready, restartCount } = statuses.find((status) => status.name === container.name) ?? {};
   const health = (): Health => {
-    if (pod.status?.sandboxState === "Suspended") return { tone: "idle", label: "Suspended" };
+    const label = pod.status?.sandboxState;
+    if (label === "Suspended" || label === "Hibernated") return { tone: "idle", label };
     if (state?.running) return ready ? { tone: "ok", label: "Running" } : { tone: "busy", label: "Not ready" };
     if (!state?.terminated) return { tone: "busy", label: state?.waiting?.reason ?? "Waiting" };
     const { exitCode = 0 } = state.terminated;
