@@ -103,6 +103,16 @@ impl<T: Clone> PersistentQueue<T> {
             |number: u64| self.chunk(number).and_then(|chunk| chunk.last()).is_some_and(&before);
         let mut low = self.first;
         let mut high = self.open_number();
+        // Most readers are nearly up to date, so the search starts at the end.
+        let mut step = 1;
+        while step <= high - low {
+            if is_before(high - step) {
+                low = high - step + 1;
+                break;
+            }
+            high -= step;
+            step *= 2;
+        }
         while low < high {
             let middle = low.midpoint(high);
             if is_before(middle) { low = middle + 1 } else { high = middle }

@@ -92,7 +92,8 @@ pub(crate) struct Reconciler<W: Workload> {
     place_on_create: PlaceOnCreate,
     clock: Arc<dyn Clock>,
     events: Recorder,
-    watchers: Vec<(Kind, Watcher)>,
+    /// The watcher of the workloads, and then those of [`Workload::OWNS`] while a workload exists.
+    watchers: Vec<Watcher>,
     worklist: Worklist,
     pacing: Pacing,
     backpressure: Backpressure,
@@ -154,15 +155,26 @@ impl<W: Workload> Reconciler<W> {
     /// Restarts the watches and queues every workload.
     fn resync(&mut self) {
         let view = self.leader.view();
-        let watched = [W::KIND].into_iter().chain(W::OWNS.iter().copied());
-        self.watchers =
-            watched.map(|kind| (kind, self.leader.watch(kind, view.revision()))).collect();
+        self.watchers = vec![self.leader.watch(W::KIND, view.revision())];
+        self.update_owned_watchers(&view);
         let now_ms = self.now_ms(&view);
         scan(&view, || {
             for record in view.list(W::KIND, None).filter(|record| W::is_relevant(record)) {
                 self.worklist.add(record.key.clone(), now_ms);
             }
         });
+    }
+
+    /// Watches the other kinds only while a workload exists, so that an unused controller adds
+    /// nothing to the cost of a pod. The first workload is queued by its own event, and its plan
+    /// sees all changes up to `view`.
+    fn update_owned_watchers(&mut self, view: &View) {
+        if view.list(W::KIND, None).next().is_none() {
+            self.watchers.truncate(1);
+        } else if self.watchers.len() == 1 {
+            let watch = |kind: &Kind| self.leader.watch(*kind, view.revision());
+            self.watchers.extend(W::OWNS.iter().map(watch));
+        }
     }
 
     /// Returns the later of the wall clock and the registry's time.
@@ -174,7 +186,7 @@ impl<W: Workload> Reconciler<W> {
     fn catch_up(&mut self, view: &View) {
         let now_ms = self.now_ms(view);
         let mut needs_resync = false;
-        for (_, watcher) in &mut self.watchers {
+        for watcher in &mut self.watchers {
             loop {
                 match watcher.take(view) {
                     Ok(events) if events.is_empty() => break,
@@ -191,6 +203,8 @@ impl<W: Workload> Reconciler<W> {
         }
         if needs_resync {
             self.resync();
+        } else {
+            self.update_owned_watchers(view);
         }
     }
 
@@ -421,7 +435,7 @@ impl<W: Workload> Controller for Reconciler<W> {
 
     async fn changed(&mut self) {
         let next_change = std::future::poll_fn(|cx| {
-            let mut polled = self.watchers.iter_mut().map(|(_, watcher)| watcher.poll_ready(cx));
+            let mut polled = self.watchers.iter_mut().map(|watcher| watcher.poll_ready(cx));
             polled.find(std::task::Poll::is_ready).unwrap_or(std::task::Poll::Pending)
         });
         if let Err(WatchError::Closed) = next_change.await {
