@@ -406,12 +406,10 @@ impl Engine {
                 Action::Begin(uid) => self.start_pod(&uid),
                 Action::Halt(uid) => self.halt(&uid),
                 Action::Stop(uid) => {
-                    self.emit(
-                        &uid,
-                        Severity::Normal,
-                        "Killing",
-                        "stopping the sandbox: the pod is being deleted",
-                    );
+                    if self.pods.get(&uid).is_none_or(|pod| pod.phase() != Phase::Ended) {
+                        let message = "stopping the sandbox: the pod is being deleted";
+                        self.emit(&uid, Severity::Normal, "Killing", message);
+                    }
                     self.apply(&uid, Event::StopRequested);
                 }
                 Action::Abandon(uid) => self.abandon(&uid),

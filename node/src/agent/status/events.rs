@@ -25,6 +25,9 @@ const UNBATCHED_MAX: u32 = 32;
 /// In a burst, events are batched for this long: a separate write costs as much for an event as for
 /// a pod's status.
 const BATCH_DELAY: Duration = Duration::from_millis(250);
+/// Normal events wait this long, so that they do not compete with the status update and the first
+/// command for which the pod's creator is waiting.
+const NORMAL_DELAY: Duration = Duration::from_millis(100);
 
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,7 +129,7 @@ impl Writer {
         let mut quiet_until: HashMap<String, Duration> = HashMap::new();
         let mut detector = BurstDetector::default();
         let mut batch = Vec::new();
-        while receiver.recv_many(&mut batch, QUEUE_MAX).await > 0 {
+        while receive_batch(&mut receiver, &mut batch).await {
             let now = self.clock.monotonic();
             quiet_until.retain(|_, until| *until > now);
             batch.retain(|event| {
@@ -180,6 +183,22 @@ impl Writer {
     }
 }
 
+/// Fills the empty `batch`, and returns false if the queue is closed. A warning ends the delay.
+async fn receive_batch(
+    receiver: &mut mpsc::Receiver<v1::Event>,
+    batch: &mut Vec<v1::Event>,
+) -> bool {
+    receiver.recv_many(batch, QUEUE_MAX).await;
+    let gather = async {
+        while batch.len() < QUEUE_MAX / 4
+            && batch.iter().all(|event| event.r#type == "Normal")
+            && receiver.recv_many(batch, QUEUE_MAX).await > 0
+        {}
+    };
+    let _ = tokio::time::timeout(NORMAL_DELAY, gather).await;
+    !batch.is_empty()
+}
+
 /// The namespace of the event's object.
 fn event_namespace(event: &v1::Event) -> &str {
     event.involved_object.as_ref().map_or("", |object| &object.namespace)
@@ -204,6 +223,23 @@ impl BurstDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn normal_events_are_delayed_unless_a_warning_follows() {
+        for (last_type, expected) in [("Normal", NORMAL_DELAY), ("Warning", NORMAL_DELAY / 4)] {
+            let (sender, mut receiver) = mpsc::channel(QUEUE_MAX);
+            let event = |name: &str| v1::Event { r#type: name.to_owned(), ..Default::default() };
+            let send = async {
+                sender.try_send(event("Normal")).unwrap();
+                tokio::time::sleep(NORMAL_DELAY / 4).await;
+                sender.try_send(event(last_type)).unwrap();
+            };
+            let start = tokio::time::Instant::now();
+            let mut batch = Vec::new();
+            tokio::join!(send, receive_batch(&mut receiver, &mut batch));
+            assert_eq!((batch.len(), start.elapsed()), (2, expected));
+        }
+    }
 
     #[test]
     fn only_the_events_of_a_burst_are_batched() {
