@@ -96,6 +96,14 @@ enum SessionEnd {
     Misrouted,
 }
 
+impl SessionEnd {
+    /// Whether a session that ended after `duration` resets the backoff. A timeout does not, or all
+    /// agents would keep retrying an overloaded server without a pause.
+    fn was_stable(&self, duration: Duration) -> bool {
+        duration > OPEN_TIMEOUT && !matches!(self, Self::Refused(_) | Self::TimedOut)
+    }
+}
+
 impl Sessions {
     /// Runs one session after another, until cancelled.
     pub async fn run(self) {
@@ -105,7 +113,7 @@ impl Sessions {
             let session = self.client.session();
             let started_at = self.clock.monotonic();
             let end = self.run_session(&session).await;
-            if self.clock.monotonic().saturating_sub(started_at) > OPEN_TIMEOUT {
+            if end.was_stable(self.clock.monotonic().saturating_sub(started_at)) {
                 backoff.reset();
             }
             tracing::info!(server = %session.server(), reason = %end, "the session ended; opening another");
@@ -281,5 +289,19 @@ impl<'a> OpenSession<'a> {
             Some(_) | None => {}
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_that_took_long_to_fail_does_not_reset_the_backoff() {
+        let long = 2 * OPEN_TIMEOUT;
+        assert!(!SessionEnd::TimedOut.was_stable(long));
+        assert!(!SessionEnd::Refused(tonic::Status::unavailable("busy")).was_stable(long));
+        assert!(!SessionEnd::Closed.was_stable(BACKOFF_INITIAL));
+        assert!(SessionEnd::Closed.was_stable(long));
     }
 }
