@@ -3,7 +3,7 @@
 use boss_chaos_tests::{
     binaries,
     bossctl_run::Bossctl,
-    cluster::{Cluster, WAIT_TIMEOUT},
+    cluster::{Cluster, Spec, WAIT_TIMEOUT},
     inspect,
     moves::{counter, read},
     proc, process,
@@ -153,4 +153,20 @@ async fn kill_sandbox_and_agent(cluster: &mut Cluster, sandbox: &Sandbox) {
     }
     let have_ended = async || wait::holds(!all.iter().any(|id| id.is_alive()), "some are running");
     cluster.wait("the sandbox's processes have ended", have_ended).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_hibernates_before_its_init_has_had_any_cpu_time() {
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
+    let bossctl = Bossctl::of(&cluster);
+    // The setup of a container uses up this CPU limit, so most inits are throttled when they start.
+    let image = bossctl::dev::shell_image::NAME;
+    let run = format!("run -d --network none --cpus 0.01 {image} sleep 2147483647");
+    let hibernate_and_wake = async |_| {
+        let name = bossctl.succeed(&run.split(' ').collect::<Vec<_>>()).await;
+        Sandbox::named(&cluster.client(1), "default", name.trim()).hibernate(None).await.unwrap();
+        assert_eq!(bossctl.succeed(&["exec", name.trim(), "--", "echo", "awake"]).await, "awake\n");
+    };
+    futures_util::future::join_all((0..8).map(hibernate_and_wake)).await;
 }

@@ -197,7 +197,9 @@ impl Source<'_> {
         let binary = File::open(self.proc_path("exe"))?;
         let status = statx(&binary, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID | StatxFlags::INO)?;
         io::copy(&mut binary.take(INIT_BYTES_MAX), &mut File::create(dir.join(INIT_BINARY))?)?;
-        let socket = fs::metadata(self.proc_path(&format!("fd/{INIT_SOCKET}")))?;
+        let descriptor = |number: u32| fs::metadata(self.proc_path(&format!("fd/{number}")));
+        // An init that was frozen before it first ran still has the socket as its stdin.
+        let socket = descriptor(INIT_SOCKET).or_else(|_| descriptor(0))?;
         Ok(SavedInit {
             binary: format!("file[{:x}:{:x}]", status.stx_mnt_id, status.stx_ino),
             socket: format!("socket:[{}]", socket.ino()),
