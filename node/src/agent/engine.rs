@@ -88,6 +88,8 @@ use crate::{
 /// The capacity of the channel from background tasks to the engine. Each task has at most one
 /// message pending.
 const MESSAGES_MAX: usize = 1_024;
+/// The shortest time between two counts of the running containers, each of which visits all pods.
+const COUNT_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay of the first status of a pod that is created as stopped. Most are started at once, and
 /// that status would cost a write and conflict with the start.
 const CREATED_REPORT_DELAY: Duration = Duration::from_millis(250);
@@ -215,9 +217,17 @@ impl Engine {
     pub async fn run(&mut self, mut items: mpsc::Receiver<Item>) -> Result<(), runtime::Error> {
         self.sandbox_tasks.spawn("pod traffic", self.traffic.clone().run());
         let token = self.deps.tasks.token();
+        let mut counts = tokio::time::interval(COUNT_INTERVAL);
+        counts.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut is_count_stale = false;
         loop {
             tokio::select! {
                 () = token.cancelled() => return Ok(()),
+                _ = counts.tick(), if is_count_stale => {
+                    self.count_running();
+                    is_count_stale = false;
+                    continue;
+                }
                 Some(item) = items.recv() => self.handle_item(item),
                 Some(request) = self.evictions.recv() => self.handle_eviction(request),
                 Some(request) = self.file_requests.recv() => self.handle_file_request(request),
@@ -225,7 +235,7 @@ impl Engine {
                 Some(warning) = self.network_warnings.recv() => self.handle_warning(warning),
                 Ok(()) = self.address.changed() => self.handle_address(),
             }
-            self.count_running();
+            is_count_stale = true;
         }
     }
 
@@ -594,7 +604,9 @@ impl Engine {
 fn parse_pod(object: v1::Object) -> Option<(Uid, Arc<v1::Pod>)> {
     let pod = v1::Pod::try_from_object(object).ok()?;
     let uid = Uid::from(&*pod.metadata()?.uid);
-    Some((uid, Arc::new(pod)))
+    // A decoded list has room for four items, while a clone has no spare capacity. A node can hold
+    // thousands of hibernated pods.
+    Some((uid, Arc::new(pod.clone())))
 }
 
 fn desired_state(pod: &v1::Pod) -> DesiredState {

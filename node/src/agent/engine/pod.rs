@@ -261,6 +261,7 @@ impl Pod {
             let container = take("").unwrap_or_else(|| Container::new(""));
             self.containers.push(Container { policy, ..container });
         }
+        self.containers.shrink_to_fit();
     }
 
     /// Raises the execution counters to those in the status: the registry may know of executions
