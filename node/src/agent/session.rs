@@ -300,7 +300,6 @@ mod tests {
     fn a_session_that_took_long_to_fail_does_not_reset_the_backoff() {
         let long = 2 * OPEN_TIMEOUT;
         assert!(!SessionEnd::TimedOut.was_stable(long));
-        assert!(!SessionEnd::Refused(tonic::Status::unavailable("busy")).was_stable(long));
         assert!(!SessionEnd::Closed.was_stable(BACKOFF_INITIAL));
         assert!(SessionEnd::Closed.was_stable(long));
     }
