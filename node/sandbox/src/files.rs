@@ -41,6 +41,8 @@ pub const FINAL_OUTPUT: &str = "last-words";
 pub const TERMINATION_MESSAGE: &str = "termination-message";
 /// The file that records that the sandbox continues the processes of a checkpoint.
 pub const RESUMED: &str = "resumed";
+/// The file that records that the sandbox is about to be removed, so that its exit need not be synced.
+pub const DELETING: &str = "deleting";
 /// The monitor's control socket.
 pub const SOCKET: &str = "control.sock";
 

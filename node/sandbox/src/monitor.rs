@@ -94,11 +94,12 @@ fn monitor(dir: &Path) -> io::Result<()> {
         // directory.
         let _ = cgroup::remove(group);
     }
-    files::write_reserved(
-        dir,
-        files::EXIT,
-        &ExitRecord { format: FORMAT, fence: plan.spec.fence(), exit: exit.clone() },
-    )?;
+    let record = ExitRecord { format: FORMAT, fence: plan.spec.fence(), exit: exit.clone() };
+    if !dir.join(files::DELETING).exists()
+        || files::write_without_sync(dir, files::EXIT, &record).is_err()
+    {
+        files::write_reserved(dir, files::EXIT, &record)?;
+    }
     server.broadcast(Report::Ended(exit.clone()));
     if let Some(processes) = processes {
         // Close the control socket first, so that the agent does not have to wait for slow readers.

@@ -335,7 +335,7 @@ impl Provider for ContainerProvider {
             make_accessible(&dir.join(FILES).join(WORK));
             if container::has_subordinate_ids() {
                 // Ignore errors: if files are left, removing the directory reports it.
-                let _ = remove_as_users(&self.helper, dir);
+                let _ = remove_as_users(&self.helper, dir).await;
             }
             self.users.free(id);
             Ok(())
@@ -348,11 +348,11 @@ fn create_error(error: io::Error) -> Error {
 }
 
 /// Removes files that belong to the container's users, from inside its user namespace.
-fn remove_as_users(helper: &Path, dir: &Path) -> io::Result<()> {
-    let mut command = std::process::Command::new(helper);
+async fn remove_as_users(helper: &Path, dir: &Path) -> io::Result<()> {
+    let mut command = tokio::process::Command::new(helper);
     command.args(copy::arguments(dir, Operation::Remove, FILES, None));
     command.env_clear().stdin(Stdio::null()).stdout(Stdio::null());
-    command.stderr(Stdio::null()).status().map(drop)
+    command.stderr(Stdio::null()).status().await.map(drop)
 }
 
 /// The upper directory of the sandbox in `dir`, which holds what it has written.

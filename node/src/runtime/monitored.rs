@@ -301,7 +301,8 @@ impl Monitored {
             crate::accounting::keep_reading(&dir, id, usage_dir, &*self.settings.clock);
         }
         self.provider.remove(id, &dir).await?;
-        match fs::remove_dir_all(&dir) {
+        // A writable layer can have millions of files.
+        match tokio::fs::remove_dir_all(&dir).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }

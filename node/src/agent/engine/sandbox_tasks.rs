@@ -316,6 +316,10 @@ impl SandboxTasks {
         let reply = self.reply(pod, pod.attempt);
         let terminations = self.terminations(pod);
         self.spawn_serialized(pod, "stop", Progress::Absent, async move {
+            for dir in terminations.iter().filter_map(|termination| termination.sandbox.dir()) {
+                // Without the file, the stop only takes longer.
+                let _ = std::fs::File::create(dir.join(boss_sandbox::files::DELETING));
+            }
             termination::terminate_all(terminations, grace, &reply).await?;
             stop_all(&providers, &resources, &uid, grace).await
         });
@@ -438,10 +442,10 @@ impl SandboxTasks {
         self.spawn("remove volumes", async move {
             let _guard = lock.await;
             let removed = if may_restart {
-volumes.release(&uid).await
-} else {
-volumes.remove(&uid).await
-};
+                volumes.release(&uid).await
+            } else {
+                volumes.remove(&uid).await
+            };
             if let Err(error) = removed {
                 tracing::warn!(pod = %uid, %error, "cannot remove the volumes; they remain until the pod is deleted");
             }

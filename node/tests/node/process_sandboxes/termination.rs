@@ -121,3 +121,40 @@ async fn a_process_with_a_malformed_name_is_still_killed() {
     let (elapsed, _) = stop_when_ready("name", text, Duration::from_millis(300)).await;
     assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
 }
+
+/// The agent has two worker threads, which also send its heartbeats.
+#[tokio::test]
+async fn removing_a_sandbox_with_many_files_does_not_block_other_tasks() {
+    let root = tempfile::tempdir().unwrap();
+    let runtime = provider(root.path());
+    let spec = script("many-files", "true");
+    run_to_end(&runtime, &spec).await;
+    let dir = runtime.dir(&spec.id);
+    for number in 0..20_000 {
+        fs::hard_link(dir.join(files::EXIT), dir.join(format!("file-{number}"))).unwrap();
+    }
+    let mut removal = std::pin::pin!(runtime.remove(&spec.id));
+    let mut was_removed_between_polls = false;
+    let observed = std::future::poll_fn(|context| {
+        was_removed_between_polls |= !dir.exists();
+        removal.as_mut().poll(context)
+    });
+    observed.await.unwrap();
+    assert!(was_removed_between_polls, "the files were removed on the worker thread");
+}
+
+#[tokio::test]
+async fn a_sandbox_that_is_being_deleted_records_its_exit_without_a_sync() {
+    let root = tempfile::tempdir().unwrap();
+    let runtime = provider(root.path());
+    let spec = spec("deleted", "sleep", &["1000"]);
+    run(&runtime, &spec).await;
+    let dir = runtime.dir(&spec.id);
+    fs::write(dir.join(files::DELETING), "").unwrap();
+    runtime.stop(&spec.id, GRACE).await.unwrap();
+    assert_eq!(
+        runtime.wait(&spec.id).await.unwrap().kind,
+        ExitKind::Signal { number: 15, out_of_memory: false }
+    );
+    assert!(dir.join("exit.json.reserved").exists(), "a synced write uses the reserved file");
+}
