@@ -47,6 +47,29 @@ struct Report {
     status: v1::PodStatus,
 }
 
+impl Report {
+    /// Returns the report for a newer version of the pod, or `None` if that already has the status.
+    fn rebased_on(&self, pod: v1::Pod) -> Option<Self> {
+        let status = status::merge(self.status.clone(), pod.status.as_ref());
+        (pod.status.as_ref() != Some(&status)).then(|| Self { pod: Arc::new(pod), status })
+    }
+}
+
+impl ReportQueue {
+    /// Rebases a report that was queued during a write of the same pod, with which it would conflict.
+    fn rebase(&self, uid: &Uid, written: v1::Pod) {
+        let version = |pod: &v1::Pod| pod.metadata().map(|metadata| metadata.resource_version);
+        let mut pending = self.pending.lock().expect("the lock is not poisoned");
+        let Some(queued) = pending.get(uid) else { return };
+        if version(&queued.pod) < version(&written) {
+            match queued.rebased_on(written) {
+                Some(rebased) => pending.insert(uid.clone(), rebased),
+                None => pending.remove(uid),
+            };
+        }
+    }
+}
+
 impl Reporter {
     /// Queues a status, unless `pod` already has it.
     pub fn submit(&self, uid: Uid, pod: Arc<v1::Pod>, status: v1::PodStatus) {
@@ -79,17 +102,23 @@ impl Reporter {
 }
 
 async fn run(shared: Arc<ReportQueue>, writer: Writer) {
-    let mut in_flight: FuturesUnordered<BoxFuture<'_, Uid>> = FuturesUnordered::new();
+    let writer = &writer;
+    let mut in_flight: FuturesUnordered<BoxFuture<'_, _>> = FuturesUnordered::new();
     // Writes of one pod are serialized, or an older status could win.
     let mut busy: BTreeSet<Uid> = BTreeSet::new();
     loop {
         while in_flight.len() < WRITES_MAX {
             let Some((uid, report)) = take_next(&shared, &busy) else { break };
             busy.insert(uid.clone());
-            in_flight.push(Box::pin(writer.write(uid, report)));
+            in_flight.push(Box::pin(async move { (writer.write(&uid, report).await, uid) }));
         }
         tokio::select! {
-            Some(uid) = in_flight.next(), if !in_flight.is_empty() => drop(busy.remove(&uid)),
+            Some((written, uid)) = in_flight.next(), if !in_flight.is_empty() => {
+                busy.remove(&uid);
+                if let Some(written) = written {
+                    shared.rebase(&uid, written);
+                }
+            }
             () = shared.wakeup.notified() => {}
         }
     }
@@ -107,34 +136,34 @@ struct Writer {
 }
 
 impl Writer {
-    /// Retries until the status is written or can no longer be written.
-    async fn write(&self, uid: Uid, mut report: Report) -> Uid {
+    /// Retries until the status is written or can no longer be written. Returns the written pod.
+    async fn write(&self, uid: &Uid, mut report: Report) -> Option<v1::Pod> {
         let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
         loop {
             match self.write_once(&report).await {
-                Ok(()) => return uid,
-                Err(Error::Conflict { .. }) => match self.rebase(&uid, &report).await {
+                Ok(written) => return v1::Pod::try_from_object(written).ok(),
+                Err(Error::Conflict { .. }) => match self.rebase(uid, &report).await {
                     Ok(Some(rebased)) => report = rebased,
-                    Ok(None) => return uid,
+                    Ok(None) => return None,
                     Err(error) => self.wait(&error, &mut backoff).await,
                 },
-                Err(Error::NotFound(_) | Error::Precondition(_)) => return uid,
+                Err(Error::NotFound(_) | Error::Precondition(_)) => return None,
                 Err(error @ (Error::Forbidden(_) | Error::Invalid { .. })) => {
                     tracing::error!(pod = %uid, %error, "the servers rejected the pod's status");
-                    return uid;
+                    return None;
                 }
                 Err(error) => self.wait(&error, &mut backoff).await,
             }
         }
     }
 
-    async fn write_once(&self, report: &Report) -> Result<(), Error> {
+    async fn write_once(&self, report: &Report) -> Result<v1::Object, Error> {
         let mut pod = v1::Pod::clone(&report.pod);
         pod.status = Some(report.status.clone());
         failpoints::reach("status.writing");
         let written = self.client.update_status(pod.into_object()).await;
         failpoints::reach("status.written");
-        written.map(|_| ())
+        written
     }
 
     /// Rebases the report on the current pod. Returns `None` if the pod was deleted or replaced, or
@@ -151,13 +180,43 @@ impl Writer {
         if pod.metadata().is_none_or(|metadata| metadata.uid != uid.as_str()) {
             return Ok(None);
         }
-        let status = status::merge(report.status.clone(), pod.status.as_ref());
-        let is_changed = pod.status.as_ref() != Some(&status);
-        Ok(is_changed.then(|| Report { pod: Arc::new(pod), status }))
+        Ok(report.rebased_on(pod))
     }
 
     async fn wait(&self, error: &Error, backoff: &mut Backoff) {
         tracing::debug!(%error, "cannot write a pod's status; retrying");
         tokio::time::sleep(backoff.next_delay(&*self.clock)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(phase: &str) -> v1::PodStatus {
+        v1::PodStatus { phase: phase.to_owned(), ..Default::default() }
+    }
+
+    fn pod(resource_version: u64, phase: &str) -> v1::Pod {
+        let metadata = Some(v1::ObjectMeta { resource_version, ..Default::default() });
+        v1::Pod { metadata, status: Some(status(phase)), ..Default::default() }
+    }
+
+    #[test]
+    fn a_status_that_was_queued_during_a_write_does_not_conflict_with_it() {
+        let uid = Uid::from("u");
+        let cases = [
+            (pod(1, "Pending"), "Succeeded", Some(pod(2, "Running"))),
+            (pod(1, "Pending"), "Running", None),
+            (pod(3, "Unknown"), "Running", Some(pod(3, "Unknown"))),
+        ];
+        for (observed, phase, expected_base) in cases {
+            let reporter = Reporter::default();
+            reporter.submit(uid.clone(), Arc::new(observed), status(phase));
+            reporter.shared.rebase(&uid, pod(2, "Running"));
+            let next = take_next(&reporter.shared, &BTreeSet::new());
+            let next = next.map(|(_, report)| (Arc::unwrap_or_clone(report.pod), report.status));
+            assert_eq!(next, expected_base.map(|base| (base, status(phase))));
+        }
     }
 }
