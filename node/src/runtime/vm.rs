@@ -37,7 +37,7 @@ use boss_vm::{
     control::{self, Request},
     disk,
     hardware::{Accelerator, Host, MachineType, SavedGuest, Shape},
-    prepare::{Settings, WarmMounts},
+    prepare::{KvmAttempt, Settings, WarmMounts},
     shim::{self, Root},
 };
 use futures_util::future::BoxFuture;
@@ -89,7 +89,7 @@ pub(super) struct VmProvider {
     /// When the agent started, on the monotonic clock.
     created_at: Duration,
     /// The [`VmProvider::kvm_attempt`] of the latest trial.
-    last_kvm_attempt: Mutex<String>,
+    last_kvm_attempt: Mutex<KvmAttempt>,
     /// Start counts, by image digest.
     starts: Mutex<HashMap<String, u32>>,
 }
@@ -179,14 +179,14 @@ impl VmProvider {
     /// Returns the ID of the current attempt to use KVM. The ID changes when the agent restarts,
     /// and then with exponential backoff (after 1, 3, 7, 15 minutes and so on), because an attempt
     /// takes seconds of CPU time where KVM does not work.
-    fn kvm_attempt(&self) -> String {
+    fn kvm_attempt(&self) -> KvmAttempt {
         let minutes = SystemClock.monotonic().saturating_sub(self.created_at).as_secs() / 60;
-        format!("{}-{}", std::process::id(), (minutes + 1).ilog2())
+        KvmAttempt { agent_pid: std::process::id(), number: (minutes + 1).ilog2() }
     }
 
     async fn prepare_trial(&self) -> Result<(), Error> {
         let attempt = self.kvm_attempt();
-        let job = Job { kvm_attempt: Some(attempt.clone()), ..self.base_job().await? };
+        let job = Job { kvm_attempt: Some(attempt), ..self.base_job().await? };
         let host = job.run(&self.program).await.map_err(create_failed)?.host;
         *self.last_kvm_attempt.lock().unwrap_or_else(PoisonError::into_inner) = attempt;
         *self.host.lock().unwrap_or_else(PoisonError::into_inner) = Some(host);

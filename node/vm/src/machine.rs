@@ -159,13 +159,16 @@ impl Guard {
             outcome = tokio::time::timeout(self.timeout, work) => match outcome {
                 Ok(Ok(result)) => return Ok(result),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("no answer within {} s", self.timeout.as_secs()),
+                Err(_) => format!("{TIMED_OUT} {} s", self.timeout.as_secs()),
             },
             status = self.exited => describe_exit(status),
         };
         Err(self.tail.error_with_console(&format!("{problem}: {cause}")))
     }
 }
+
+/// The words that identify the error of a guest that hangs.
+pub(crate) const TIMED_OUT: &str = "no answer within";
 
 /// Returns a new random seed and the current time.
 pub(crate) fn seed_and_clock() -> io::Result<SeedAndClock> {

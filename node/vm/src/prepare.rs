@@ -25,7 +25,7 @@ use crate::{
     disk,
     hardware::{Accelerator, Host, SavedGuest, Shape},
     kernel::{Kernel, modules},
-    machine::{Agent, Machine, seed_and_clock},
+    machine::{Agent, Machine, TIMED_OUT, seed_and_clock},
     qemu::{Devices, Disk, Start},
     run_tool,
     tail::Tail,
@@ -83,6 +83,27 @@ pub struct KernelModules {
     pub dir: PathBuf,
 }
 
+/// Identifies an attempt to use KVM after a fallback to emulation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KvmAttempt {
+    /// The agent's process ID.
+    pub agent_pid: u32,
+    /// The number of the attempt, which is 0 when the agent starts.
+    pub number: u32,
+}
+
+impl KvmAttempt {
+    /// A guest that hangs keeps a core busy until its timeout, so it is not booted again while the
+    /// agent starts its first pods.
+    fn is_worthwhile(self, kvm_problem: &str) -> bool {
+        self.number > 0 || !kvm_problem.contains(TIMED_OUT)
+    }
+
+    fn marker(self) -> String {
+        format!("attempt-{}-{}", self.agent_pid, self.number)
+    }
+}
+
 impl Settings {
     /// Finds QEMU and the kernel, or reports what is missing. Starts nothing.
     pub fn check(&self) -> io::Result<(PathBuf, Kernel)> {
@@ -114,8 +135,8 @@ impl Settings {
 
     /// Detects this host's capabilities by booting and restoring a guest of this shape. The result
     /// is cached until the host reboots.
-    /// After a fallback to emulation, KVM is tried again once for each new name in `attempt`.
-    pub async fn host(&self, shape: Shape, attempt: Option<&str>) -> io::Result<Host> {
+    /// After a fallback to emulation, KVM is tried again once for each new `attempt`.
+    pub async fn host(&self, shape: Shape, attempt: Option<KvmAttempt>) -> io::Result<Host> {
         let (qemu, kernel) = self.check()?;
         let cache = Cache::open(&self.cache)?;
         // Entries are not synced to disk, so the key includes the boot ID.
@@ -123,9 +144,8 @@ impl Settings {
             boot_id() + &cache::fingerprint(&kernel.image)? + &cache::fingerprint(&self.agent)?;
         let boot = cache.entry("boot", &key, async |dir| kernel.unpack(&self.agent, dir)).await?;
         let key = format!("{} {:?}", host_key(&qemu, &boot)?, self.accelerator);
-        let marker = attempt.map(|name| format!("attempt-{name}"));
         let cache_success = async |dir: &Path| {
-            marker.iter().try_for_each(|marker| fs::write(dir.join(marker), ""))?;
+            attempt.iter().try_for_each(|attempt| fs::write(dir.join(attempt.marker()), ""))?;
             let period = SystemClock.unix_seconds() / RETRY_SECONDS;
             let try_once = async |dir: &Path| {
                 let result = self.trial(&qemu, &kernel, &boot, shape).await;
@@ -135,13 +155,15 @@ impl Settings {
             write_result(dir, &Ok(read(&cache.entry("trial", &key, try_once).await?)?))
         };
         let entry = cache.entry("host", &key, cache_success).await?;
-        if let Some(marker) = marker.filter(|_| self.accelerator.is_none()) {
+        if let Some(attempt) = attempt.filter(|_| self.accelerator.is_none()) {
             // Both providers make the same attempt, and the second waits for the result of the
             // first.
             let lock = File::create(entry.join("lock"))?;
             flock(&lock, FlockOperation::LockExclusive)?;
-            if read(&entry)?.accelerator == Accelerator::Emulation
-                && File::create_new(entry.join(marker)).is_ok()
+            let cached = read(&entry)?;
+            if cached.accelerator == Accelerator::Emulation
+                && attempt.is_worthwhile(&cached.kvm_problem)
+                && File::create_new(entry.join(attempt.marker())).is_ok()
                 && let Ok(host) = Box::pin(self.trial(&qemu, &kernel, &boot, shape)).await
             {
                 write_result(&entry, &Ok(host))?;
@@ -357,4 +379,18 @@ fn ticks() -> u64 {
 #[cfg(not(target_arch = "x86_64"))]
 fn ticks() -> u64 {
     0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_starting_agent_tries_kvm_again_unless_the_last_guest_hung() {
+        let hang = format!("the guest did not boot: {TIMED_OUT} 8 s");
+        let attempt = |number| KvmAttempt { agent_pid: 1, number };
+        assert!(attempt(0).is_worthwhile("cannot open /dev/kvm: Permission denied"));
+        assert!(!attempt(0).is_worthwhile(&hang));
+        assert!(attempt(1).is_worthwhile(&hang));
+    }
 }

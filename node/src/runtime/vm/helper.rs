@@ -23,7 +23,7 @@ use boss_vm::{
     control::Snapshot,
     disk,
     hardware::{Host, SavedGuest, Shape},
-    prepare::{KernelModules, Settings, WarmMounts},
+    prepare::{KernelModules, KvmAttempt, Settings, WarmMounts},
     shim::{self, Pod},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -58,7 +58,7 @@ pub(super) struct Job {
     pub(super) settings: Settings,
     pub(super) trial: Shape,
     /// See [`Settings::host`].
-    pub(super) kvm_attempt: Option<String>,
+    pub(super) kvm_attempt: Option<KvmAttempt>,
     /// Whether the guest loads kernel modules on demand.
     pub(super) exports_modules: bool,
     pub(super) warm: Option<Shape>,
@@ -104,7 +104,7 @@ impl Job {
     }
 
     async fn perform(self) -> io::Result<Prepared> {
-        let host = self.settings.host(self.trial, self.kvm_attempt.as_deref()).await?;
+        let host = self.settings.host(self.trial, self.kvm_attempt).await?;
         let modules =
             if self.exports_modules { Some(self.settings.modules(&host).await?) } else { None };
         if let Some(root) = &self.root {
