@@ -65,6 +65,28 @@ async fn wait_for_runs(cluster: &Cluster, namespace: &str, runs: u32) -> v1::Nam
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn usage_is_collected_without_a_direct_tunnel_and_other_calls_still_get_one() {
+    let cluster = start(3).await;
+    let has_logged = |id: u64, text| cluster.log_of(&format!("server-{id}")).contains(text);
+    let first_leader = cluster.leader().await;
+    if has_logged(first_leader, "node connected") {
+        cluster.client(first_leader).transfer_leader(None).await.unwrap();
+    }
+    let leader = cluster.leader().await;
+    run(&cluster, "--detach --name worker", WORK).await;
+    wait_for_runs(&cluster, "default", 1).await;
+    assert!(!has_logged(leader, "direct tunnel open"));
+
+    let server = &cluster.addresses(leader).api;
+    Bossctl::of(&cluster).succeed(&["--server", server, "logs", "worker"]).await;
+    let is_direct = async || {
+        let messages = ["direct tunnel open", "node connected"];
+        wait::holds(messages.iter().any(|text| has_logged(leader, text)), "it is relayed")
+    };
+    cluster.wait("the node has dialled the leader", is_direct).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_short_sandbox_is_counted_and_only_its_tenant_and_administrators_see_it() {
     let cluster = start(1).await;
     let bossctl = Bossctl::of(&cluster);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::tunnel::{FRAME_BYTES_MAX, Frames, Refusal, Stream, UNKNOWN_PATH, frame_message};
 use boss_proto::{
+    accounting::CollectUsage,
     ids::NodeName,
     limits::EXEC_MESSAGE_BYTES_MAX,
     streams::Purpose,
@@ -24,7 +25,7 @@ use tonic::Status;
 use super::{
     Sessions,
     streams::StreamHolder,
-    tunnels::{DialError, Tunnel},
+    tunnels::{CallKind, DialError, Tunnel},
 };
 use crate::error::Error;
 
@@ -63,9 +64,12 @@ impl Sessions {
         purpose: &str,
     ) -> Result<Option<AdmittedStream>, Status> {
         let path = holder.to_path(purpose);
-        // Calls about the node itself go to all nodes, and must not leave thousands of tunnels open.
-        let keep_open = !holder.pod_uid.is_empty();
-        match self.open_in_tunnel(node, &path, Bytes::new(), keep_open).await {
+        let kind = match purpose {
+            CollectUsage::NAME => CallKind::Poll,
+            _ if holder.pod_uid.is_empty() => CallKind::Node,
+            _ => CallKind::Pod,
+        };
+        match self.open_in_tunnel(node, &path, Bytes::new(), kind).await {
             Ok((stream, tunnel)) => Ok(Some(AdmittedStream { stream, tunnel })),
             // Agents of 0.3.0 check their connection limit before the path.
             Err(DialError::Unsupported(_) | DialError::Refused(Refusal::TooMany)) => Ok(None),

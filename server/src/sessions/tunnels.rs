@@ -73,6 +73,17 @@ pub(crate) struct OpenPath {
     pub(crate) head: Bytes,
 }
 
+/// What a call needs from the tunnel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallKind {
+    /// Further calls are likely, so the tunnel stays open.
+    Pod,
+    /// Such calls go to all nodes, and must not leave thousands of tunnels open.
+    Node,
+    /// Like `Node`, and too small to be worth the TLS handshake of a direct tunnel.
+    Poll,
+}
+
 /// The reason why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
@@ -99,6 +110,8 @@ pub(super) struct Tunnel {
     /// `None` while the tunnel is being opened.
     dialer: watch::Receiver<Option<Result<Dialer, Status>>>,
     was_used: AtomicBool,
+    /// Whether any call has asked for a direct tunnel.
+    needs_direct: watch::Sender<bool>,
     /// The stream table that accepts the agent's direct connection when another server holds the
     /// agent's session.
     direct: Arc<Streams>,
@@ -125,24 +138,27 @@ impl Sessions {
     ) -> Result<PodConnection, DialError> {
         let permit = self.tunnels.budget.acquire(open)?;
         let (stream, tunnel) =
-            self.open_in_tunnel(&open.node, &open.path, open.head.clone(), true).await?;
+            self.open_in_tunnel(&open.node, &open.path, open.head.clone(), CallKind::Pod).await?;
         Ok(PodConnection::start(self.tasks(), stream, (permit, tunnel)))
     }
 
-    /// Starts any call to a node. With `keep_open`, the tunnel waits for further calls afterwards.
+    /// Starts any call to a node.
     pub(super) async fn open_in_tunnel(
         self: &Arc<Self>,
         node: &NodeName,
         path: &str,
         head: Bytes,
-        keep_open: bool,
+        kind: CallKind,
     ) -> Result<(Stream, Arc<Tunnel>), DialError> {
         // Retry once: the tunnel may just have ended, and the pod has not been sent anything yet.
         let mut may_retry = true;
         let attempts = async {
             loop {
                 let tunnel = self.tunnel_to(node);
-                tunnel.was_used.fetch_or(keep_open, Ordering::Relaxed);
+                tunnel.was_used.fetch_or(kind == CallKind::Pod, Ordering::Relaxed);
+                if kind != CallKind::Poll {
+                    tunnel.needs_direct.send_replace(true);
+                }
                 match tunnel.dialer().await?.open(path, head.clone()).await {
                     Ok(opened) => return Ok((opened?, tunnel)),
                     Err(broken) => {
@@ -163,8 +179,7 @@ impl Sessions {
             return Arc::clone(tunnel);
         }
         let (opened, dialer) = watch::channel(None);
-        let tunnel =
-            Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false), direct: Arc::default() });
+        let tunnel = Tunnel::new(dialer);
         by_node.insert(node.clone(), Arc::clone(&tunnel));
         let sessions = Arc::clone(self);
         let node = node.clone();
@@ -203,6 +218,11 @@ impl Sessions {
         // the node's session.
         let direct = async {
             if is_relayed {
+                if !*tunnel.needs_direct.borrow() {
+                    publish(&dialer);
+                    // This cannot fail, because `tunnel` holds the sender.
+                    let _ = tunnel.needs_direct.subscribe().wait_for(|is_needed| *is_needed).await;
+                }
                 let mut opening = Box::pin(self.open_direct(dialer.clone(), tunnel));
                 let direct = match tokio::time::timeout(DIRECT_WAIT_MAX, &mut opening).await {
                     Ok(direct) => direct,
@@ -267,6 +287,11 @@ fn handshake(
 }
 
 impl Tunnel {
+    fn new(dialer: watch::Receiver<Option<Result<Dialer, Status>>>) -> Arc<Self> {
+        let (was_used, needs_direct, direct) = Default::default();
+        Arc::new(Self { dialer, was_used, needs_direct, direct })
+    }
+
     async fn dialer(&self) -> Result<Dialer, DialError> {
         let mut dialer = self.dialer.clone();
         let opened = dialer.wait_for(Option::is_some).await.ok().and_then(|state| state.clone());
@@ -334,8 +359,7 @@ mod tests {
         let tunnels = Tunnels::default();
         let node = NodeName::new("n1");
         let dialer = watch::channel(None).1;
-        let tunnel =
-            Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false), direct: Arc::default() });
+        let tunnel = Tunnel::new(dialer);
         tunnels.lock().insert(node.clone(), Arc::clone(&tunnel));
         let connection = Arc::clone(&tunnel);
         assert!(!tunnels.forget_if_idle(&node, &tunnel));
