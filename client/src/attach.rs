@@ -11,6 +11,7 @@ use crate::{
     error::Detail,
     exec::Position,
     input::{Input, Sender},
+    servers::Usage,
 };
 
 /// An attachment to a program. Dropping it leaves the program running.
@@ -57,9 +58,18 @@ impl Client {
 
     /// Attaches to the main program of a pod.
     pub async fn attach(&self, start: v1::AttachStart) -> Result<Attached, Error> {
+        self.attach_on(Usage::Sending, start).await
+    }
+
+    pub(crate) async fn attach_on(
+        &self,
+        usage: Usage,
+        start: v1::AttachStart,
+    ) -> Result<Attached, Error> {
         let first = v1::AttachRequest { body: Some(RequestBody::Start(start)) };
         let send =
             |connection, request| async move { PodsClient::new(connection).attach(request).await };
-        Ok(Attached { stream: self.open_bidi(first, send).await?, position: Position::default() })
+        let stream = self.open_bidi_on(usage, first, send).await?;
+        Ok(Attached { stream, position: Position::default() })
     }
 }

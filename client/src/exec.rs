@@ -12,6 +12,7 @@ use crate::{
     bidi_stream::BidiStream,
     error::Detail,
     input::{Input, Sender},
+    servers::Usage,
 };
 
 /// A running command. Dropping this value sends the command a hangup, unless the command has a
@@ -92,6 +93,10 @@ impl Client {
     /// Runs a command in a pod's sandbox. Another server is tried only if the previous one
     /// certainly did not start it.
     pub async fn exec(&self, start: v1::ExecStart) -> Result<Exec, Error> {
+        self.exec_on(Usage::Sending, start).await
+    }
+
+    pub(crate) async fn exec_on(&self, usage: Usage, start: v1::ExecStart) -> Result<Exec, Error> {
         let has_options = start.options.is_some();
         let start = if has_options {
             RequestBody::StartWithOptions(start)
@@ -101,7 +106,7 @@ impl Client {
         let first = v1::ExecRequest { body: Some(start) };
         let send =
             |connection, request| async move { PodsClient::new(connection).exec(request).await };
-        let opened = self.open_bidi(first, send).await.map_err(|error| match error {
+        let opened = self.open_bidi_on(usage, first, send).await.map_err(|error| match error {
             Error::Invalid { field, .. } if has_options && field == "start" => {
                 Error::Precondition(Detail::new(
                     "the server is too old to support exec options: upgrade it, or omit them",

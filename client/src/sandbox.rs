@@ -70,7 +70,7 @@ pub use self::{
     snapshots::{ForkOptions, SnapshotOptions},
     top::ProcessInfo,
 };
-use crate::{Client, WriteOptions, client::malformed_response};
+use crate::{Client, WriteOptions, client::malformed_response, servers::Usage};
 
 /// The command of a sandbox that has no main program. Nodes run only their init for it, so the
 /// image needs no `sleep`, and killing processes does not end the sandbox. Agents of 0.3.0 run it as
@@ -104,6 +104,8 @@ pub struct Sandbox {
     /// The pod as it was when this handle was created, if known.
     origin: Option<Arc<v1::Pod>>,
     on_progress: Option<OnProgress>,
+    /// Selects the connection for `spawn` and `attach`.
+    process_usage: Usage,
 }
 
 type OnProgress = Arc<dyn Fn(Progress<'_>) + Send + Sync>;
@@ -223,6 +225,7 @@ impl Sandbox {
             field_manager: String::new(),
             origin: None,
             on_progress: None,
+            process_usage: Usage::Sending,
         }
     }
 
@@ -236,6 +239,14 @@ impl Sandbox {
     #[must_use]
     pub fn container(self, name: impl Into<String>) -> Self {
         Self { container: name.into(), ..self }
+    }
+
+    /// Declares whether [`Sandbox::spawn`] and [`Sandbox::attach`] will write to standard input,
+    /// which is the default. If not, they share the client's connection, and save a TLS handshake.
+    /// Input that is written anyway can delay the client's other calls until the process reads it.
+    #[must_use]
+    pub fn with_stdin(self, has_stdin: bool) -> Self {
+        Self { process_usage: if has_stdin { Usage::Sending } else { Usage::Receiving }, ..self }
     }
 
     /// Sets the field manager for `stop`, `start` and `extend`. Empty means the caller's name.

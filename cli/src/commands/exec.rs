@@ -48,8 +48,9 @@ pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Fai
     let has_session = tty && args.on_disconnect != OnDisconnect::Kill;
     let from_files = variables::read_files(&args.env_file)?;
     let env = variables::merge(&from_files, &args.env, &variables::from_process)?;
+    let stdin = (args.stdin && !args.detach) || is_interactive;
     let exec = RemoteProgram {
-        sandbox: session.sandbox(&pod).container(args.container),
+        sandbox: session.sandbox(&pod).container(args.container).with_stdin(stdin),
         action,
         command: Command {
             args: args.command,
@@ -62,7 +63,7 @@ pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Fai
         tty,
         session: has_session.then(new_session_name),
         on_disconnect: args.on_disconnect,
-        stdin: (args.stdin && !args.detach) || is_interactive,
+        stdin,
         detach_keys: args.detach_keys,
     };
     exec.run().await

@@ -131,7 +131,7 @@ impl Sandbox {
     pub async fn spawn(&self, command: Command) -> Result<Process, Error> {
         let start = command.into_start(self)?;
         let has_session = !start.session.is_empty();
-        match self.client.exec(start).await {
+        match self.client.exec_on(self.process_usage, start).await {
             Ok(exec) => Ok(Process::from_exec(self, exec, has_session)),
             Err(error) => Err(self.explain_if_bound(error).await),
         }

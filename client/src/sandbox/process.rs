@@ -111,7 +111,8 @@ impl Sandbox {
     pub async fn attach(&self, options: AttachOptions) -> Result<Process, Error> {
         let AttachOptions { size, after, screen, end_when_lost } = options;
         let start = v1::AttachStart { size, after, screen, end_when_lost, ..self.attach_start() };
-        Ok(Process::new(self, Stream::Attach(self.client.attach(start).await?), true))
+        let attached = self.client.attach_on(self.process_usage, start).await?;
+        Ok(Process::new(self, Stream::Attach(attached), true))
     }
 
     /// Sends a signal to the main process, and returns once its node has delivered it.

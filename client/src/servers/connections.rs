@@ -26,7 +26,7 @@ use crate::{
 pub(crate) enum Usage {
     /// A unary RPC.
     Call,
-    /// A stream on which only the server sends.
+    /// A stream on which only the server sends data.
     Receiving,
     /// A stream on which the client sends.
     Sending,

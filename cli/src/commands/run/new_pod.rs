@@ -91,7 +91,7 @@ impl<'a> NewPod<'a> {
 
     fn attachment(&self) -> Attachment {
         Attachment {
-            sandbox: self.sandbox.clone(),
+            sandbox: self.sandbox.clone().with_stdin(self.args.interactive),
             detach_keys: self.args.detach_keys.clone(),
             stdin: self.args.interactive,
             forwards_signals: true,
