@@ -175,33 +175,30 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     let created = pods::create(&call.api, &call.caller.client, pod).boxed().await;
     let owner = created.as_ref().ok().map(|guard| guard.sandbox.clone());
     record.network.change_owners(call, owner.as_slice(), None).await?;
-    let launch = async move {
-        let guard = created?;
-        let pod = guard.wait_started().await?;
-        Ok::<_, Error>((guard.keep(), pod))
+    let start_failed = |error: Error| {
+        let problem = Problem::from(error);
+        let message = format!("template {:?}: {}", record.template_id, problem.message);
+        Problem { message, ..problem }
     };
-    let (sandbox, pod) = match Box::pin(launch).await {
-        Ok(launched) => launched,
+    let (guard, pod, access) = match created {
+        Ok(guard) => {
+            // The token needs only the pod's UID, so it is issued while the pod starts.
+            let access = Box::pin(sandboxes::issue_access(call, &guard.sandbox, &record));
+            let (pod, access) = tokio::join!(Box::pin(guard.wait_started()), access);
+            (guard, pod.map_err(start_failed)?, access?)
+        }
         // This is a retry with the same idempotency key.
         Err(Error::Api(ApiError::AlreadyExists(_))) => {
             let sandbox = sandboxes::find(call, &name).await?.sandbox;
             let pod = sandbox.wait_started().await?;
-            (sandbox, pod)
+            let access = Box::pin(sandboxes::issue_access(call, &sandbox, &record)).await?;
+            (PodGuard::new(sandbox, call.api.tasks()), pod, access)
         }
-        Err(error) => {
-            let problem = Problem::from(error);
-            let message = format!("template {:?}: {}", record.template_id, problem.message);
-            return Err(Problem { message, ..problem });
-        }
+        Err(error) => return Err(start_failed(error)),
     };
-    let sandbox = PodGuard::new(sandbox, call.api.tasks());
-    let prepare = async {
-        Box::pin(legacy::add_user(&sandbox.sandbox, &pod)).await?;
-        start_template(&call.api, &sandbox.sandbox, &record.template).boxed().await
-    };
-    let access = Box::pin(sandboxes::issue_access(call, &sandbox.sandbox, &record));
-    let ((), access) = tokio::try_join!(prepare, access)?;
-    sandbox.keep();
+    Box::pin(legacy::add_user(&guard.sandbox, &pod)).await?;
+    start_template(&call.api, &guard.sandbox, &record.template).boxed().await?;
+    guard.keep();
     Ok(body::reply(StatusCode::CREATED, &access))
 }
 
