@@ -35,7 +35,7 @@ use crate::{
 const PENDING_MAX: usize = 4_096;
 /// How long events are batched, so that a burst of decisions produces few log entries and is not
 /// delayed by them.
-const BATCH_DELAY: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

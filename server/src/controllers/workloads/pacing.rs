@@ -14,15 +14,11 @@ const VISITS_FREE: usize = 1_000;
 /// such writes does useful work, so it is credited with at least `WRITES_COUNTED_MIN` of them.
 const VISITS_PER_WRITE: usize = 64;
 const WRITES_COUNTED_MIN: usize = 128;
-/// One plan creates or deletes up to `1 / PODS_DIVISOR` of its workload's pods.
-const PODS_DIVISOR: usize = 16;
 /// The number of visits above the allowance that add one millisecond of pause. The pause is ten to
 /// twenty times as long as the visits take.
 const VISITS_PER_MS: usize = 50;
-/// The number of pods that one plan may always create or delete. Other writes interleave between
-/// plans.
-const PODS_PER_PLAN_MIN: usize = 512;
-/// The maximum number of pods that one plan creates or deletes for a large workload.
+/// The maximum number of pods that one plan creates or deletes. A large batch amortizes the scan of
+/// all pods, and is admitted before the first status reports compete with it.
 pub(super) const PODS_PER_PLAN_MAX: usize = 1_024;
 /// The number of bytes that a plan may cause to be sent to nodes without a pause.
 const BROADCAST_BYTES_FREE: usize = 1 << 20;
@@ -32,12 +28,6 @@ const BROADCAST_BYTES_PER_MS: usize = 16 << 10;
 const PAUSE_MS_MAX: u64 = 30_000;
 /// The pause of a workload that waits for the nodes. It ends early once they have caught up.
 const BACKPRESSURE_PAUSE_MS: u64 = 5_000;
-
-/// Returns how many pods one plan creates or deletes for a workload of this size. The batch is
-/// large enough to amortize the scan of all pods.
-pub(super) fn pods_per_plan(pods: usize) -> usize {
-    pods.div_ceil(PODS_DIVISOR).clamp(PODS_PER_PLAN_MIN, PODS_PER_PLAN_MAX)
-}
 
 /// The pauses of one controller's workloads.
 #[derive(Debug, Default)]
@@ -154,13 +144,13 @@ mod tests {
         let mut visited = 0;
         while pods < 15_000 {
             let mut plan = Plan { visited: pods, ..Plan::default() };
-            (0..pods_per_plan(pods)).for_each(|_| plan.create(Pod::default()));
+            (0..PODS_PER_PLAN_MAX).for_each(|_| plan.create(Pod::default()));
             pacing.record_plan(&key(0), 1, &plan, 0);
             assert_eq!(pacing.paused_until(&key(0), 1, 0), None, "with {pods} pods");
             visited += pods;
             pods += plan.steps.len();
         }
-        assert!(visited <= pods * PODS_DIVISOR, "{visited}");
+        assert!(visited <= pods * 8, "{visited}");
     }
 
     #[test]

@@ -13,15 +13,15 @@ use boss_raft::state::{Event, EventKind, Record, View};
 
 use super::{
     ownership,
-    pacing::pods_per_plan,
+    pacing::PODS_PER_PLAN_MAX,
     plan::{Action, Plan, PlanInput},
     pods::{self, created_ms, is_active},
     reconciler::Workload,
 };
 use crate::controllers::conditions::{self, DesiredCondition};
 
-/// The maximum number of pods that one plan creates or deletes, so that other writes can
-/// interleave.
+/// The maximum number of pods that one plan prunes, or creates or deletes for a pool, so that other
+/// writes can interleave.
 pub(super) const PODS_PER_PLAN: usize = 512;
 /// The number of failed pods kept for inspection.
 const FAILED_PODS_MAX: usize = 8;
@@ -84,16 +84,15 @@ fn scale(input: PlanInput<'_>, spec: &ReplicaSetSpec, owned: &[&Arc<Record>], pl
     let Some(template) = &spec.template else { return };
     let active: Vec<_> = owned.iter().copied().filter(|record| is_active(record)).collect();
     let desired = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(usize::MAX);
-    let limit = pods_per_plan(owned.len());
     match active.len().cmp(&desired) {
         Ordering::Greater => {
-            let surplus = (active.len() - desired).min(limit);
+            let surplus = (active.len() - desired).min(PODS_PER_PLAN_MAX);
             pods::in_deletion_order(&active).iter().take(surplus).for_each(|pod| plan.delete(pod));
         }
         Ordering::Less if !input.may_create() => {}
         Ordering::Less => match backoff_until(input.now_ms, owned) {
             Some(retry_at_ms) => plan.requeue_at(Some(retry_at_ms)),
-            None => (0..(desired - active.len()).min(limit))
+            None => (0..(desired - active.len()).min(PODS_PER_PLAN_MAX))
                 .for_each(|_| plan.create(pods::from_template(input.record, template))),
         },
         Ordering::Equal => {}
