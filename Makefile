@@ -112,7 +112,7 @@ HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 # Build the binaries with profile-guided optimization, into the directory `production`.
 production: build-deps wasm
 	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin boss-guest --bin bossctl
-	test -e $(PROFILE) || ./.ci/profile $(HOST) $(PROFILE)
+	test -e $(PROFILE) || ./packaging/pgo/build-server $(HOST) $(PROFILE)
 	RUSTFLAGS="-Cprofile-use=$(PROFILE)" $(CARGO) build --locked --profile production --target $(HOST) -p boss-server --bin boss-server
 	cp $(CARGO_TARGET_DIR)/$(HOST)/production/boss-server $(CARGO_TARGET_DIR)/production/
 	cd $(CARGO_TARGET_DIR)/production && for program in boss-server boss-node bossctl; do \

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Output},
 };
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/profile");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/pgo/build-server");
 /// The exit code of the `cargo` stub, which shows that the script reached the build.
 const REACHED_BUILD: i32 = 77;
 
