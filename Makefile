@@ -105,16 +105,10 @@ dist: $(if $(FROM),,build wasm)
 tools: build-deps
 	$(CARGO) build --locked --release $(TOOLS)
 
-# The server's profile for profile-guided optimization. Delete it to record a new one.
-PROFILE := $(CARGO_TARGET_DIR)/boss-server.profdata
-HOST = $(shell rustc -vV | sed -n 's/^host: //p')
-
-# Build the binaries with profile-guided optimization, into the directory `production`.
+# Build into the directory `production`, with link-time optimization, and profile-guided optimization for the server.
 production: build-deps wasm
 	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin boss-guest --bin bossctl
-	test -e $(PROFILE) || ./packaging/pgo/build-server $(HOST) $(PROFILE)
-	RUSTFLAGS="-Cprofile-use=$(PROFILE)" $(CARGO) build --locked --profile production --target $(HOST) -p boss-server --bin boss-server
-	cp $(CARGO_TARGET_DIR)/$(HOST)/production/boss-server $(CARGO_TARGET_DIR)/production/
+	packaging/pgo/build-server
 	cd $(CARGO_TARGET_DIR)/production && for program in boss-server boss-node bossctl; do \
 	    objcopy --only-keep-debug $$program $$program.debug && \
 	    objcopy --strip-debug --add-gnu-debuglink=$$program.debug $$program || exit 1; \
