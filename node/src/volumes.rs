@@ -21,9 +21,10 @@ use std::{
 };
 
 use boss_base::files::create_private_directory;
+use boss_guest::root_dir::open_in_root;
 use boss_proto::ids::Uid;
 use boss_sandbox::container::Mount;
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{Mode, OFlags};
 
 pub use files::{File, Files};
 pub use host_path::{Kind, UnknownType};
@@ -315,9 +316,7 @@ pub fn create_mount_point(dir: &Path, path: &Path, inner: &Mount) -> io::Result<
     let mut source = rustix::fs::open(&inner.source, flags, Mode::empty());
     if !inner.sub_path.as_os_str().is_empty() {
         // Resolve the subPath as the monitor will.
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        source =
-            source.and_then(|root| openat2(root, &inner.sub_path, flags, Mode::empty(), resolve));
+        source = source.and_then(|root| open_in_root(root, &inner.sub_path, flags));
     }
     // A missing subPath will be created as a directory.
     let is_file = source.is_ok_and(|descriptor| {

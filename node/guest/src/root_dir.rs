@@ -4,7 +4,10 @@
 use std::{
     fs::File,
     io::{self, Read, Write},
-    os::{fd::OwnedFd, unix::fs::FileExt},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::fs::FileExt,
+    },
     path::{Component, Path, PathBuf},
 };
 
@@ -19,6 +22,8 @@ use rustix::{
 
 /// The kernel's limit on symbolic links in a path.
 const LINKS_MAX: usize = 40;
+/// Bounds the retries of [`open_in_root`], which a container can cause by renaming files.
+const OPEN_RETRIES_MAX: usize = 10_000;
 /// The maximum number of bytes to read from an image file, such as a user database or a CA bundle.
 const READ_BYTES_MAX: u64 = 4 << 20;
 /// The maximum number of subdirectories to list in an image.
@@ -158,10 +163,21 @@ impl RootDir {
     }
 
     fn open(&self, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let relative = path.strip_prefix("/").unwrap_or(path);
-        let relative = if relative.as_os_str().is_empty() { Path::new(".") } else { relative };
-        openat2(&self.root, relative, flags | OFlags::CLOEXEC, Mode::empty(), resolve)
+        open_in_root(&self.root, path.strip_prefix("/").unwrap_or(path), flags)
+    }
+}
+
+/// Opens `path` as if `root` were the root directory. An empty path names `root` itself.
+pub fn open_in_root(root: impl AsFd, path: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    let mut retries = 0..OPEN_RETRIES_MAX;
+    loop {
+        match openat2(&root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
+            // A rename or a mount anywhere on the host makes the kernel abort the resolution of `..`.
+            Err(Errno::AGAIN | Errno::INTR) if retries.next().is_some() => {}
+            opened => return opened,
+        }
     }
 }
 
@@ -177,4 +193,32 @@ pub fn change_directory(dir: &str) -> io::Result<()> {
 pub fn is_normalized(path: &Path) -> bool {
     path.is_absolute()
         && path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink, thread};
+
+    use super::*;
+
+    #[test]
+    fn a_link_to_a_parent_directory_resolves_while_other_files_are_renamed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name);
+        fs::create_dir_all(path("root/etc")).unwrap();
+        fs::create_dir(path("first")).unwrap();
+        symlink("../etc/../etc", path("root/etc/link")).unwrap();
+        let root = RootDir::new(File::open(path("root")).unwrap().into());
+        thread::scope(|scope| {
+            let renames = scope.spawn(|| {
+                for _ in 0..5_000 {
+                    fs::rename(path("first"), path("second")).unwrap();
+                    fs::rename(path("second"), path("first")).unwrap();
+                }
+            });
+            while !renames.is_finished() {
+                root.find(Path::new("/etc/link")).expect("the link resolves");
+            }
+        });
+    }
 }

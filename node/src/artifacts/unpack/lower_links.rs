@@ -10,11 +10,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_guest::root_dir::open_in_root;
 use rustix::{
-    fs::{
-        CWD, FileType, Mode, OFlags, ResolveFlags, Timespec, fgetxattr, flistxattr, fstat, openat,
-        openat2,
-    },
+    fs::{CWD, FileType, Mode, OFlags, Timespec, fgetxattr, flistxattr, fstat, openat},
     io::Errno,
 };
 use serde::{Deserialize, Serialize};
@@ -168,20 +166,11 @@ impl Layer {
     }
 
     fn open(&self, path: &Path) -> rustix::io::Result<OwnedFd> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         // Open with `O_PATH` first: opening a device node of an image must have no effect.
-        let handle = openat2(
-            &self.0,
-            path,
-            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-            resolve,
-        )?;
+        let handle = open_in_root(&self.0, path, OFlags::PATH | OFlags::NOFOLLOW)?;
         match FileType::from_raw_mode(fstat(&handle)?.st_mode) {
             FileType::RegularFile | FileType::Directory => {
-                let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                openat2(&self.0, path, flags, Mode::empty(), resolve)
+                open_in_root(&self.0, path, OFlags::RDONLY | OFlags::NOFOLLOW)
             }
             _ => Ok(handle),
         }

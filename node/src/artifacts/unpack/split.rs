@@ -15,10 +15,8 @@ use std::{
     path::Path,
 };
 
-use rustix::{
-    fs::{Mode, OFlags, ResolveFlags, openat2},
-    io::Errno,
-};
+use boss_guest::root_dir::open_in_root;
+use rustix::fs::OFlags;
 
 use super::invalid;
 
@@ -157,14 +155,7 @@ impl ArchiveAssembler {
 
     /// Resolves the path as it was resolved when the file was written.
     fn open_file(&self, path: &OsStr) -> io::Result<File> {
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        loop {
-            match openat2(&self.root, path, flags, Mode::empty(), resolve) {
-                Err(Errno::AGAIN | Errno::INTR) => {}
-                opened => return Ok(opened?.into()),
-            }
-        }
+        Ok(open_in_root(&self.root, Path::new(path), OFlags::RDONLY | OFlags::NOFOLLOW)?.into())
     }
 }
 

@@ -15,12 +15,12 @@ use std::{
 };
 
 pub(in crate::artifacts) use boss_guest::pack::Attributes;
+use boss_guest::root_dir::open_in_root;
 use rustix::{
     fs::{
-        AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Timespec,
-        Timestamps, Uid, XattrFlags, chmodat, chownat, fchmod, fchown, fsetxattr, futimens, linkat,
-        lsetxattr, mkdirat, mknodat, openat, openat2, renameat_with, statat, symlinkat, unlinkat,
-        utimensat,
+        AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, Timespec, Timestamps, Uid,
+        XattrFlags, chmodat, chownat, fchmod, fchown, fsetxattr, futimens, linkat, lsetxattr,
+        mkdirat, mknodat, openat, renameat_with, statat, symlinkat, unlinkat, utimensat,
     },
     io::Errno,
 };
@@ -353,15 +353,7 @@ impl Tree {
 
     /// Opens a directory, following links inside the root as the container would.
     fn open_dir(&self, path: &Path, extra_flags: OFlags) -> rustix::io::Result<OwnedFd> {
-        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        loop {
-            match openat2(&self.root, path, DIRECTORY_FLAGS | extra_flags, Mode::empty(), resolve) {
-                // A concurrent rename anywhere can make the kernel abort the resolution of `..`.
-                Err(Errno::AGAIN | Errno::INTR) => {}
-                opened => return opened,
-            }
-        }
+        open_in_root(&self.root, path, DIRECTORY_FLAGS | extra_flags)
     }
 
     /// Creates a directory, or opens the existing one.

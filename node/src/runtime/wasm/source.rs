@@ -6,11 +6,12 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use boss_guest::root_dir;
 use boss_sandbox::{
     Spec,
     container::{Container, Network},
 };
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, open, openat2};
+use rustix::fs::{Mode, OFlags, open};
 
 use crate::runtime::Resources;
 
@@ -54,7 +55,7 @@ impl<'a> Source<'a> {
     ) -> Result<Self, SourceError> {
         match &container.artifact {
             Some(artifact) if !artifact.path.is_empty() => {
-                let file = open_regular_file(CWD, Path::new(&artifact.path), ResolveFlags::empty());
+                let file = open_on_node(Path::new(&artifact.path));
                 file.map(Self::File)
                     .map_err(|cause| SourceError::OnNode { path: artifact.path.clone(), cause })
             }
@@ -80,7 +81,7 @@ fn open_in_container(spec: &Spec, container: &Container, resources: &Resources) 
     let path: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
     let open_in_root = |root: &Path, path: &Path| {
         let root = open(root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-        open_regular_file(&root, path, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
+        open_regular_file(root_dir::open_in_root(root, path, OFlags::PATH)?.into())
     };
     let mounts = container.mounts.iter().filter(|mount| path.starts_with(&mount.target));
     if let Some(mount) = mounts.max_by_key(|mount| mount.target.as_os_str().len()) {
@@ -88,7 +89,7 @@ fn open_in_container(spec: &Spec, container: &Container, resources: &Resources) 
         let relative: PathBuf = mount.sub_path.components().chain(relative.components()).collect();
         return if relative.as_os_str().is_empty() {
             // The volume is a single file on the node.
-            open_regular_file(CWD, &mount.source, ResolveFlags::empty()).ok()
+            open_on_node(&mount.source).ok()
         } else {
             open_in_root(&mount.source, &relative).ok()
         };
@@ -104,14 +105,13 @@ fn open_in_container(spec: &Spec, container: &Container, resources: &Resources) 
         .ok()
 }
 
-/// Opens a regular file. Checks the type first, because a layer may contain device nodes and pipes.
-fn open_regular_file(
-    dir: impl std::os::fd::AsFd,
-    path: &Path,
-    resolve: ResolveFlags,
-) -> io::Result<File> {
-    let handle =
-        File::from(openat2(dir, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)?);
+fn open_on_node(path: &Path) -> io::Result<File> {
+    open_regular_file(open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
+/// Opens the file of an `O_PATH` handle. Checks the type first, because a layer may contain device
+/// nodes and pipes.
+fn open_regular_file(handle: File) -> io::Result<File> {
     if !handle.metadata()?.is_file() {
         return Err(io::Error::other("not a regular file"));
     }

@@ -8,10 +8,11 @@ use std::{
     sync::{MutexGuard, PoisonError},
 };
 
+use boss_guest::root_dir::open_in_root;
 use boss_proto::{ids::Uid, intent::Reason, snapshots, v1};
 use boss_sandbox::{Spec, Workload, container::Container};
 use rustix::{
-    fs::{Mode, OFlags, ResolveFlags, open, openat2},
+    fs::{Mode, OFlags, open},
     io::Errno,
 };
 
@@ -146,9 +147,8 @@ impl PodResources {
 /// Rejects a subPath that the image lacks, because it cannot be created in a read-only volume.
 fn check_sub_path(volume: &str, files: &Path, sub_path: &Path) -> Result<(), Error> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let opened = open(files, flags, Mode::empty())
-        .and_then(|root| openat2(root, sub_path, flags, Mode::empty(), resolve));
+    let opened =
+        open(files, flags, Mode::empty()).and_then(|root| open_in_root(root, sub_path, flags));
     if sub_path.as_os_str().is_empty() || !matches!(opened, Err(Errno::NOENT)) {
         return Ok(());
     }
