@@ -2,7 +2,7 @@
 //! one range, because files pass from one to the next.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -31,7 +31,8 @@ impl UserRanges {
         let mut ranges = self.lock();
         let existing =
             ranges.iter().find(|(other, _)| other.uid == id.uid).map(|(_, first)| *first);
-        let is_free = |first: &u32| !ranges.values().any(|other| other == first);
+        let used: HashSet<u32> = ranges.values().copied().collect();
+        let is_free = |first: &u32| !used.contains(first);
         let first = existing
             .or_else(|| (POOL_START..POOL_END).step_by(ID_RANGE_SIZE as usize).find(is_free));
         let first = first.ok_or_else(|| {
