@@ -61,7 +61,8 @@ fn script(name: &str) -> String {
 async fn wait_for_no_sandboxes(cluster: &Cluster) {
     let bossctl = Bossctl::of(cluster);
     let all_deleted = async || {
-        let remaining = bossctl.succeed(&["get", "pods", "-A", "-o", "name"]).await;
+        let remaining =
+            bossctl.succeed(&["get", "pods", "-A", "-l", "!boss.dev/warm", "-o", "name"]).await;
         wait::holds(remaining.lines().all(|pod| pod.contains("e2b-files-")), &remaining)
     };
     cluster.wait("no sandbox is left", all_deleted).await;
@@ -87,6 +88,16 @@ fn the_python_and_javascript_sdks_work_unchanged() {
             .succeed(&[script("sdk.mjs"), modules])
             .await;
         wait_for_no_sandboxes(&cluster).await;
+    });
+}
+
+#[test]
+fn repeated_creates_get_warm_sandboxes_without_a_pool() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start(1)).await;
+        client(&cluster, "python", serve.e2b_variables())
+            .succeed(&["-B", &script("warm.py")])
+            .await;
     });
 }
 

@@ -20,6 +20,7 @@ mod templates;
 mod tokens;
 mod transfer;
 mod volumes;
+mod warm;
 mod watchers;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -50,6 +51,7 @@ const LARGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct E2bState {
     tokens: Arc<AccessTokens>,
     watchers: watchers::Watchers,
+    warm: warm::WarmSandboxes,
     large_requests: Semaphore,
 }
 
@@ -58,6 +60,7 @@ impl E2bState {
         Self {
             tokens,
             watchers: watchers::Watchers::default(),
+            warm: warm::WarmSandboxes::default(),
             large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
         }
     }

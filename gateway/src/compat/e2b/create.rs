@@ -23,7 +23,7 @@ use super::{
     API, Problem, Reply, RestRequest, header, legacy, network,
     sandboxes::{self, RECORD_ANNOTATION, Record},
     templates::{self, Template},
-    volumes,
+    volumes, warm,
 };
 use crate::{
     compat::{
@@ -33,6 +33,7 @@ use crate::{
     proxy::sandbox::host_for_pod,
 };
 
+const ID_PREFIX: &str = "i";
 /// E2B's default timeout. The CPU and memory defaults below are E2B's too.
 pub(super) const TIMEOUT_SECONDS: u32 = 300;
 pub(super) const CPUS: u32 = 2;
@@ -136,11 +137,12 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     template.cpus = request.cpu_count.or(template.cpus);
     template.memory_mib = request.memory_mb.or(template.memory_mib);
     template.env.extend(request.env_vars.clone().unwrap_or_default());
-    let unique = match header(&call.parts, "idempotency-key") {
-        Some(key) => format!("{}/{key}", call.caller.uid),
-        None => format!("{}/{}", call.api.clock().random_u64(), call.api.clock().random_u64()),
+    let idempotency_key = header(&call.parts, "idempotency-key");
+    let name = match idempotency_key {
+        Some(key) => pods::derived_name(ID_PREFIX, &format!("{}/{key}", call.caller.uid)),
+        None => random_id(&call.api),
     };
-    let mut pod = build_pod(call, &pods::derived_name("i", &unique), &image, &template, Vec::new());
+    let mut pod = build_pod(call, &name, &image, &template, Vec::new());
     request.lifetime(pod.spec.get_or_insert_default())?;
     let mounts = request.volume_mounts.take().unwrap_or_default();
     volumes::mount(call, pod.spec.get_or_insert_default(), &mounts).boxed().await?;
@@ -170,9 +172,15 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
             .annotations
             .insert(annotations::PUBLIC_PORTS.to_owned(), PublicPorts::All.to_string());
     }
-    let name = metadata.name.clone();
 
-    let created = pods::create(&call.api, &call.caller.client, pod).boxed().await;
+    // A retry finds its pod by name, so a request with a key cannot use another pod.
+    let created = if idempotency_key.is_none()
+        && let Some(guard) = warm::claim(call, &pod).boxed().await
+    {
+        Ok(guard)
+    } else {
+        pods::create(&call.api, &call.caller.client, pod).boxed().await
+    };
     let owner = created.as_ref().ok().map(|guard| guard.sandbox.clone());
     record.network.change_owners(call, owner.as_slice(), None).await?;
     let start_failed = |error: Error| {
@@ -200,6 +208,14 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     start_template(&call.api, &guard.sandbox, &record.template).boxed().await?;
     guard.keep();
     Ok(body::reply(StatusCode::CREATED, &access))
+}
+
+/// Returns a sandbox ID that cannot be guessed, because it is all that protects a public port.
+pub(super) fn random_id(api: &Api) -> String {
+    pods::derived_name(
+        ID_PREFIX,
+        &format!("{}/{}", api.clock().random_u64(), api.clock().random_u64()),
+    )
 }
 
 /// Builds a sandbox's pod, without a lifetime and without E2B's label and record.

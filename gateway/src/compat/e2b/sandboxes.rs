@@ -27,7 +27,7 @@ use super::{
     network::NetworkRecord,
     number, query,
     templates::Template,
-    tokens,
+    tokens, warm,
 };
 use crate::compat::{
     Access, body,
@@ -100,7 +100,8 @@ impl E2bSandbox {
     pub(super) fn created_ms(&self) -> u64 {
         let created =
             self.pod.metadata.as_ref().and_then(|metadata| metadata.creation_timestamp.as_ref());
-        created.map_or(0, lifetime::unix_ms)
+        // A fork inherits the time of the claim, but was created later.
+        created.map_or(0, lifetime::unix_ms).max(warm::claimed_at_ms(&self.pod))
     }
 
     fn detail(&self, now_ms: u64) -> Value {

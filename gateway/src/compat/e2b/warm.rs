@@ -1,0 +1,207 @@
+//! Starts sandboxes ahead for a caller who keeps creating equal ones. See
+//! docs/decisions/0176-automatic-warm-sandboxes.md.
+
+mod demand;
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use boss_base::tasks::OnExit;
+use boss_client::{Client, Sandbox, WriteOptions};
+use boss_proto::{
+    annotations,
+    intent::{PodPhase, SandboxClass},
+    lifetime::{self, ExpiryAction},
+    object::Resource,
+    snapshots, v1,
+};
+use futures_util::FutureExt;
+use prost::Message;
+use ring::digest::{Context, SHA256};
+use tokio::time::timeout;
+
+use self::demand::{Demand, Key};
+use super::{RestRequest, create::random_id};
+use crate::compat::{
+    Api,
+    pods::{self, PodGuard},
+};
+
+/// The label of an unclaimed pod.
+const WARM_LABEL: &str = "boss.dev/warm";
+/// The annotation with the time of the claim, in Unix milliseconds.
+const CLAIMED_AT: &str = "e2b.boss.dev/claimed-at";
+/// The annotations that a pod gets with the claim. None of them affects its start.
+const CLAIM_ANNOTATIONS: [&str; 4] = [
+    annotations::E2B_SANDBOX,
+    annotations::USAGE_HISTORY,
+    annotations::PROXY_HOST,
+    annotations::PUBLIC_PORTS,
+];
+/// The servers delete an unclaimed pod after this time, even if this process has exited.
+const EXPIRY_SECONDS: u32 = 30;
+/// Keeps the start of the next pod from competing with the caller's first command.
+const START_DELAY: Duration = Duration::from_millis(100);
+/// A pod that takes longer probably waits for capacity, which others need more.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum delay that an unresponsive node adds to a request.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The warm sandboxes that this process has started.
+#[derive(Default)]
+pub(super) struct WarmSandboxes(Mutex<Demand>);
+
+fn lock(api: &Api) -> MutexGuard<'_, Demand> {
+    api.0.e2b.warm.0.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns a running pod that differs from `requested` only in its name, if there is one.
+pub(super) async fn claim(call: &RestRequest, requested: &v1::Pod) -> Option<PodGuard> {
+    if !requested.spec.as_ref().is_some_and(can_start_ahead) {
+        return None;
+    }
+    let RestRequest { api, caller, .. } = call;
+    let template = template_of(requested);
+    let key = key_of(&caller.uid, &template);
+    let now = api.clock().monotonic();
+    let (name, should_start) = lock(api).request(&key, now);
+    if should_start {
+        let starting = start(api.clone(), caller.client.clone(), template);
+        let api = api.clone();
+        let key = key.clone();
+        call.api.tasks().spawn("start warm sandbox", OnExit::Log, async move {
+            match starting.boxed().await {
+                Some(name) => lock(&api).add(&key, name, now),
+                None => lock(&api).back_off(&key, api.clock().monotonic()),
+            }
+        });
+    }
+    let sandbox = Sandbox::named(&caller.client, &caller.namespace, &name?);
+    let unclaimed = PodGuard::new(sandbox, api.tasks());
+    let Some(pod) = update(call, &unclaimed.sandbox, requested).boxed().await else {
+        lock(api).back_off(&key, api.clock().monotonic());
+        return None;
+    };
+    unclaimed.keep();
+    Some(PodGuard::new(Sandbox::of(&caller.client, pod), api.tasks()))
+}
+
+/// Returns when the pod was claimed, or 0 if it was not.
+pub(super) fn claimed_at_ms(pod: &v1::Pod) -> u64 {
+    let text = pod.metadata.as_ref().and_then(|metadata| metadata.annotations.get(CLAIMED_AT));
+    text.and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Whether an unused pod is cheap and has no effect. A VM holds its memory, a snapshot may resume
+/// processes, and a pod keeps its volumes from being deleted.
+fn can_start_ahead(spec: &v1::PodSpec) -> bool {
+    spec.sandbox_class == SandboxClass::Container.as_str()
+        && snapshots::used_by(spec).next().is_none()
+        && spec.volumes.is_empty()
+        && spec
+            .network
+            .iter()
+            .all(|network| network.credentials.is_empty() && network.proxy.is_none())
+}
+
+/// Whether admission has added containers or variables. Those would run before the claim, or could
+/// hold outdated values of a Secret.
+fn has_injected_inputs(spec: &v1::PodSpec) -> bool {
+    let is_plain = |main: &v1::Container| {
+        main.env_from.is_empty() && main.env.iter().all(|variable| variable.value_from.is_none())
+    };
+    !spec.init_containers.is_empty() || !matches!(&spec.containers[..], [main] if is_plain(main))
+}
+
+/// Returns the pod without its identity, its placement, and all that a claim sets.
+fn template_of(pod: &v1::Pod) -> v1::Pod {
+    let v1::ObjectMeta { namespace, mut labels, mut annotations, finalizers, .. } =
+        pod.metadata.clone().unwrap_or_default();
+    labels.remove(WARM_LABEL);
+    for key in CLAIM_ANNOTATIONS.into_iter().chain(annotations::SYSTEM) {
+        annotations.remove(key);
+    }
+    let mut spec = pod.spec.clone().unwrap_or_default();
+    spec.node_name.clear();
+    set_claimable(&mut spec, v1::PodSpec::default());
+    let metadata =
+        v1::ObjectMeta { namespace, labels, annotations, finalizers, ..Default::default() };
+    v1::Pod { metadata: Some(metadata), spec: Some(spec), ..Default::default() }
+}
+
+fn set_claimable(spec: &mut v1::PodSpec, from: v1::PodSpec) {
+    spec.exec_env = from.exec_env;
+    spec.expiry = from.expiry;
+    spec.idle = from.idle;
+}
+
+fn key_of(caller_uid: &str, template: &v1::Pod) -> Key {
+    let mut hash = Context::new(&SHA256);
+    hash.update(&template.encode_length_delimited_to_vec());
+    hash.update(caller_uid.as_bytes());
+    hash.finish().as_ref().to_vec()
+}
+
+/// Returns the pod as the cluster would store it now.
+async fn dry_run(client: &Client, pod: &v1::Pod) -> Option<v1::Pod> {
+    let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
+    let admitted = client.create_with(pod.clone().into_object(), &options).boxed().await.ok()?;
+    v1::Pod::try_from_object(admitted).ok()
+}
+
+/// Starts a pod, and returns its name. No request waits for it, so failures are not reported.
+async fn start(api: Api, client: Client, mut pod: v1::Pod) -> Option<String> {
+    tokio::time::sleep(START_DELAY).await;
+    let metadata = pod.metadata.as_mut()?;
+    // The pod could take the last of a quota from one that somebody has asked for.
+    let quotas = client.api::<v1::ResourceQuota>(&*metadata.namespace).list().boxed().await.ok()?;
+    if !quotas.items.is_empty() {
+        return None;
+    }
+    metadata.name = random_id(&api);
+    metadata.labels.insert(WARM_LABEL.to_owned(), "true".to_owned());
+    let action = ExpiryAction::Delete.to_string();
+    pod.spec.as_mut()?.expiry =
+        Some(v1::Expiry { after_seconds: EXPIRY_SECONDS, action, expires_at: None });
+    let admitted = dry_run(&client, &pod).await?.spec?;
+    let expires =
+        admitted.expiry.as_ref().is_some_and(|expiry| expiry.after_seconds == EXPIRY_SECONDS);
+    if !expires || !can_start_ahead(&admitted) || has_injected_inputs(&admitted) {
+        return None;
+    }
+    let guard = pods::create(&api, &client, pod).boxed().await.ok()?;
+    timeout(START_TIMEOUT, guard.wait_started().boxed()).await.ok()?.ok()?;
+    Some(guard.keep().key().name.clone())
+}
+
+/// Gives a warm pod the settings of the request. On any failure the caller creates the requested
+/// pod instead, which also reports what is wrong with it.
+async fn update(call: &RestRequest, warm: &Sandbox, requested: &v1::Pod) -> Option<v1::Pod> {
+    let client = &call.caller.client;
+    // The cluster notices a lost node only after seconds, so ask the node itself.
+    let checks = async {
+        tokio::join!(dry_run(client, requested), warm.pod().boxed(), warm.commands().boxed())
+    };
+    let (admitted, stored, commands) = timeout(CHECK_TIMEOUT, checks).await.ok()?;
+    let admitted = admitted?;
+    let mut pod = stored.ok()?;
+    let is_usable = commands.ok()?.is_empty()
+        && PodPhase::of(&pod) == PodPhase::Running
+        && lifetime::suspension(&pod).is_none()
+        && pod.metadata.as_ref()?.deletion_timestamp.is_none()
+        && template_of(&pod) == template_of(&admitted);
+    if !is_usable {
+        return None;
+    }
+    set_claimable(pod.spec.as_mut()?, admitted.spec?);
+    let mut added = admitted.metadata?.annotations;
+    added.retain(|key, _| CLAIM_ANNOTATIONS.contains(&key.as_str()));
+    added.insert(CLAIMED_AT.to_owned(), call.api.clock().unix_millis().to_string());
+    let metadata = pod.metadata.as_mut()?;
+    metadata.annotations.extend(added);
+    metadata.labels.remove(WARM_LABEL);
+    // This is conditional on the version that was checked.
+    client.api::<v1::Pod>(&*call.caller.namespace).update(pod).boxed().await.ok()
+}
