@@ -112,16 +112,13 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
                 | Command::Ssh(_)
         )
     {
-        return Box::pin(dispatch(cli)).await;
+        return Box::pin(dispatch(cli)).await.map(terminal::exit);
     }
     if modifies_objects_incrementally(&cli.command) {
         terminal::continue_on_closed_stdout();
     }
     tokio::select! {
-        result = Box::pin(dispatch(cli)) => result.map(|exit| match exit {
-            Exit::Ok => terminal::exit(),
-            other => other,
-        }),
+        result = Box::pin(dispatch(cli)) => result.map(terminal::exit),
         _ = tokio::signal::ctrl_c() => Ok(Exit::Interrupted),
     }
 }

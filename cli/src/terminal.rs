@@ -31,11 +31,13 @@ pub fn continue_on_closed_stdout() {
     CONTINUE_ON_CLOSED_STDOUT.store(true, Ordering::Relaxed);
 }
 
-/// Returns the exit status of a successful command, which depends on whether its output was written
-/// completely.
+/// Returns the final exit status. Lost output overrides success, and the status of a remote program.
 #[must_use]
-pub fn exit() -> Exit {
-    if IS_TRUNCATED.load(Ordering::Relaxed) { Exit::OutputFailed } else { Exit::Ok }
+pub fn exit(status: Exit) -> Exit {
+    match status {
+        Exit::Ok | Exit::Program(_) if IS_TRUNCATED.load(Ordering::Relaxed) => Exit::OutputFailed,
+        status => status,
+    }
 }
 
 /// Writes to standard output. On a broken pipe (`bossctl get pods | head -1`) the process exits
@@ -48,11 +50,11 @@ pub fn print(text: &str) {
 /// Writes raw bytes to standard output.
 pub fn print_bytes(bytes: &[u8]) {
     if !try_print(bytes) && !CONTINUE_ON_CLOSED_STDOUT.load(Ordering::Relaxed) {
-        std::process::exit(Exit::Ok.code().into());
+        std::process::exit(exit(Exit::Ok).code().into());
     }
 }
 
-/// Like `print_bytes`, but returns false on a broken pipe instead of exiting, for callers that need
+/// Like `print_bytes`, but returns false on a failure instead of exiting, for callers that need
 /// to clean up.
 pub fn try_print(bytes: &[u8]) -> bool {
     let mut stdout = io::stdout().lock();
@@ -62,11 +64,8 @@ pub fn try_print(bytes: &[u8]) -> bool {
         Err(_) if IS_TRUNCATED.load(Ordering::Relaxed) => false,
         Err(error) => {
             note(&format!("error: cannot write standard output: {error}"));
-            if CONTINUE_ON_CLOSED_STDOUT.load(Ordering::Relaxed) {
-                IS_TRUNCATED.store(true, Ordering::Relaxed);
-                return false;
-            }
-            std::process::exit(Exit::OutputFailed.code().into());
+            IS_TRUNCATED.store(true, Ordering::Relaxed);
+            false
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Signal handling for commands that follow a remote program. A signal is forwarded to the program, or it ends the command within
 //! seconds, also while the command is blocked on the cluster or on its standard output.
 
-use std::{fs, time::Duration};
+use std::{fs, sync::OnceLock, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Sandbox, sandbox::Input};
@@ -41,6 +41,13 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The offset that shells add to a signal number to form an exit code.
 const EXIT_BASE: u32 = 128;
+
+static TEMPORARY_POD: OnceLock<Sandbox> = OnceLock::new();
+
+/// Deletes the pod if a signal ends this process while the command is blocked on its output.
+pub(super) fn delete_on_forced_exit(sandbox: &Sandbox) {
+    TEMPORARY_POD.get_or_init(|| sandbox.clone());
+}
 
 /// The exit code that a shell reports for a signal.
 pub(super) fn exit_status(number: u32) -> Exit {
@@ -142,6 +149,9 @@ async fn handle(
         let _ = events.try_send(Event::Terminate(number));
         sleep(CLEANUP_TIMEOUT).await;
         keyboard::restore_terminal();
+        if let Some(sandbox) = TEMPORARY_POD.get() {
+            let _ = timeout(CLEANUP_TIMEOUT, Box::pin(sandbox.delete(Some(0)))).await;
+        }
         std::process::exit(exit_status(number).code().into());
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that signals to `run`, `attach` and `exec` either reach the program or terminate bossctl.
 
 use std::{
+    fs::{self, File},
     io::{self, Read},
     process::{Command, Stdio},
     time::Duration,
@@ -86,4 +87,46 @@ async fn a_signal_reaches_a_program_whose_input_or_output_is_blocked() {
     running.signal(Signal::SIGTERM);
     assert_eq!(running.wait(EXIT_TIMEOUT).await, Ok(Exit::Code(143)));
     cluster.wait_for_phase("loud", "Failed").await;
+}
+
+/// Starts `run --rm` with a program that writes without end.
+fn run_with_stdout(cluster: &Cluster, source: &str, stdout: impl Into<Stdio>) -> Process {
+    let mut command = Command::new(binaries::find("bossctl").expect("bossctl is built"));
+    command.arg("--config").arg(cluster.layout().context_path());
+    command.args(["run", "--rm", "-l", "loud=true", source, "cat", "/dev/zero"]);
+    Process::spawn(command.stdin(Stdio::null()).stdout(stdout)).expect("bossctl starts")
+}
+
+async fn wait_for_removal(cluster: &Cluster) {
+    let is_removed = async || {
+        let pods = Bossctl::of(cluster).succeed(&["get", "pods", "-l", "loud", "-o", "name"]).await;
+        wait::holds(pods.is_empty(), pods)
+    };
+    cluster.wait("the pod is removed", is_removed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rm_removes_the_pod_when_its_output_cannot_be_written() {
+    let cluster = cluster().await;
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    assert_eq!(run_with_stdout(&cluster, IMAGE, full).wait(EXIT_TIMEOUT).await, Ok(Exit::Code(7)));
+    wait_for_removal(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rm_removes_a_claimed_pod_after_a_signal_while_its_output_is_blocked() {
+    let cluster = cluster().await;
+    let create = ["create", "pool", "warm", "--image", IMAGE, "--", "sleep", "600"];
+    Bossctl::of(&cluster).succeed(&create).await;
+    let (reader, writer) = io::pipe().unwrap();
+    let running = run_with_stdout(&cluster, "--pool=warm", writer);
+    let is_blocked = async || {
+        let call = fs::read_to_string(format!("/proc/{}/syscall", running.id().pid)).unwrap();
+        wait::holds(call.starts_with(&format!("{} 0x1 ", nix::libc::SYS_write)), call)
+    };
+    cluster.wait("bossctl is blocked on its standard output", is_blocked).await;
+    running.signal(Signal::SIGTERM);
+    assert_eq!(running.wait(EXIT_TIMEOUT).await, Ok(Exit::Code(143)));
+    wait_for_removal(&cluster).await;
+    drop(reader);
 }

@@ -9,7 +9,7 @@ use boss_proto::v1::{OwnerReference, PodSpec};
 use super::manifest::{self, RunContext};
 use crate::{
     args::{self, Cli, Command},
-    commands::{exec, variables},
+    commands::{exec, signals, variables},
     failure::{Exit, Failure},
     output,
     session::Session,
@@ -148,6 +148,9 @@ async fn run_command(
     command.command.clone_from(&args.image_and_command);
     command.stdin = args.interactive;
     command.tty = args.tty;
+    if args.rm {
+        signals::delete_on_forced_exit(sandbox);
+    }
     let result = Box::pin(exec::run(command, session)).await;
     if args.rm {
         remove(sandbox).await;
