@@ -37,10 +37,10 @@ class Warm(unittest.TestCase):
         bossctl("apply", "-f", "-", manifest=manifest)
         self.addCleanup(bossctl, "delete", "-f", "-", manifest=manifest)
 
-    def warm_up(self, memory_mb):
+    def warm_up(self, memory_mb, **options):
         """Returns the name of a running warm pod."""
         for _ in range(3):
-            self.create(memory_mb, envs={"EARLIER": "1"}).files.write("earlier", "1")
+            self.create(memory_mb, envs={"EARLIER": "1"}, **options).files.write("earlier", "1")
         deadline = time.monotonic() + 20
         while not (found := unclaimed(memory_mb)):
             self.assertLess(time.monotonic(), deadline, "no warm pod was created")
@@ -85,6 +85,16 @@ class Warm(unittest.TestCase):
         created = self.create(303).sandbox_id
         self.assertNotEqual(created, name)
         self.assertIn(created, pods("-l", "checked=yes"))
+
+    def test_a_built_template_gets_warm_sandboxes_but_none_of_an_earlier_build(self):
+        def build(version):
+            template = e2b.Template().from_image("localhost/python:latest")
+            e2b.Template.build(template.run_cmd(f"echo {version} >/tmp/version"), "app")
+
+        build(1)
+        self.warm_up(305, template="app")
+        build(2)
+        self.assertEqual(self.create(305, template="app").files.read("/tmp/version"), "2\n")
 
     def test_no_warm_pod_uses_a_quota(self):
         self.apply({"kind": "ResourceQuota", "metadata": {"name": "pods"}, "spec": {"hard": {"pods": "100"}}})

@@ -4,7 +4,7 @@ use boss_proto::{lifetime, v1};
 use http::StatusCode;
 use serde_json::json;
 
-use super::{Reply, RestRequest, number, query, sandboxes};
+use super::{Reply, RestRequest, number, query, sandboxes, warm};
 use crate::compat::{body, pods};
 
 /// Returns the samples that the node has recorded and a current one, within the requested range.
@@ -14,6 +14,7 @@ pub(super) async fn get(call: &RestRequest, id: &str) -> Reply {
     let end = number(&query, "end")?.map_or(u64::MAX, |seconds| seconds as u64);
     let unix_seconds = call.api.clock().unix_seconds();
     let pod = sandboxes::find(call, id).await?.pod;
+    let start = start.max(warm::claimed_at_ms(&pod) / 1_000);
     let (cpu_millis, memory_mib) = pods::limits(&pod);
     let request = v1::UsageRequest {
         node_name: pod.spec.unwrap_or_default().node_name,

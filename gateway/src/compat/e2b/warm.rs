@@ -46,7 +46,7 @@ const EXPIRY_SECONDS: u32 = 30;
 const START_DELAY: Duration = Duration::from_millis(100);
 /// A pod that takes longer probably waits for capacity, which others need more.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum delay that an unresponsive node adds to a request.
+/// How long a request waits for the node to answer, and then to remove an unusable pod.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The warm sandboxes that this process has started.
@@ -82,6 +82,8 @@ pub(super) async fn claim(call: &RestRequest, requested: &v1::Pod) -> Option<Pod
     let unclaimed = PodGuard::new(sandbox, api.tasks());
     let Some(pod) = update(call, &unclaimed.sandbox, requested).boxed().await else {
         lock(api).back_off(&key, api.clock().monotonic());
+        // The pod may count toward a new quota, which would reject the cold start.
+        let _ = timeout(CHECK_TIMEOUT, unclaimed.sandbox.remove(Some(0)).boxed()).await;
         return None;
     };
     unclaimed.keep();
@@ -94,16 +96,29 @@ pub(super) fn claimed_at_ms(pod: &v1::Pod) -> u64 {
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Whether an unused pod is cheap and has no effect. A VM holds its memory, a snapshot may resume
-/// processes, and a pod keeps its volumes from being deleted.
+/// Whether an unused pod is cheap and has no effect. A VM holds its memory, and a pod keeps
+/// its volumes from being deleted.
 fn can_start_ahead(spec: &v1::PodSpec) -> bool {
     spec.sandbox_class == SandboxClass::Container.as_str()
-        && snapshots::used_by(spec).next().is_none()
         && spec.volumes.is_empty()
         && spec
             .network
             .iter()
             .all(|network| network.credentials.is_empty() && network.proxy.is_none())
+}
+
+/// Built images are snapshots too. One with memory would resume its processes before the claim,
+/// and one that is newer than the pod has replaced the pod's.
+async fn has_usable_image(client: &Client, pod: &v1::Pod) -> bool {
+    let (Some(metadata), Some(spec)) = (&pod.metadata, &pod.spec) else { return false };
+    let Some(name) = snapshots::used_by(spec).next() else { return true };
+    let created_ms =
+        |metadata: &v1::ObjectMeta| metadata.creation_timestamp.as_ref().map(lifetime::unix_ms);
+    let snapshot = client.api::<v1::PodSnapshot>(&*metadata.namespace).get(name).boxed().await;
+    snapshot.is_ok_and(|snapshot| {
+        snapshot.spec.is_some_and(|spec| !spec.memory)
+            && snapshot.metadata.as_ref().and_then(created_ms) <= created_ms(metadata)
+    })
 }
 
 /// Whether admission has added containers or variables. Those would run before the claim, or could
@@ -165,7 +180,11 @@ async fn start(api: Api, client: Client, mut pod: v1::Pod) -> Option<String> {
     let action = ExpiryAction::Delete.to_string();
     pod.spec.as_mut()?.expiry =
         Some(v1::Expiry { after_seconds: EXPIRY_SECONDS, action, expires_at: None });
-    let admitted = dry_run(&client, &pod).await?.spec?;
+    let admitted = dry_run(&client, &pod).await?;
+    if !has_usable_image(&client, &admitted).await {
+        return None;
+    }
+    let admitted = admitted.spec?;
     let expires =
         admitted.expiry.as_ref().is_some_and(|expiry| expiry.after_seconds == EXPIRY_SECONDS);
     if !expires || !can_start_ahead(&admitted) || has_injected_inputs(&admitted) {
@@ -191,7 +210,8 @@ async fn update(call: &RestRequest, warm: &Sandbox, requested: &v1::Pod) -> Opti
         && PodPhase::of(&pod) == PodPhase::Running
         && lifetime::suspension(&pod).is_none()
         && pod.metadata.as_ref()?.deletion_timestamp.is_none()
-        && template_of(&pod) == template_of(&admitted);
+        && template_of(&pod) == template_of(&admitted)
+        && has_usable_image(client, &pod).await;
     if !is_usable {
         return None;
     }
