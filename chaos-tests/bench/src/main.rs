@@ -84,7 +84,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 3_000)]
         many: u32,
     },
-    /// A create through fast-sandbox's API; create, exec and remove through BoxRun's.
+    /// A create through fast-sandbox's API; create, exec and remove through BoxRun's; E2B's SDK
+    /// compared with the docker CLI. Needs root and a dockerd in PATH.
     ForeignApis {
         /// Number of runs of each API.
         #[arg(long, default_value_t = 100)]

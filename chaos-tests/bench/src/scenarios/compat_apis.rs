@@ -20,12 +20,14 @@ use tokio::{
 use tonic::{client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
-use super::{Environment, Latencies};
+use super::{Environment, Latencies, baselines::Docker, whole_command::time_to_exit};
 
 /// The pause between runs, in which the node cleans up.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The number of concurrent E2B sandboxes in each of the final rounds.
-const BURSTS: [&str; 3] = ["100"; 3];
+/// The number of concurrent E2B sandboxes at the end of each round.
+const BURST: usize = 100;
+const ROUNDS: usize = 3;
+const E2B_ARCHIVE: &str = "tools/python.tar";
 const STRONG_CONSISTENCY: i32 = 1;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -108,24 +110,60 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, BoxError> {
     }
     let creates = Latencies::new(creates);
     let rounds = Latencies::new(rounds);
-    import_e2b_image(&cluster).await;
-    let sizes: Vec<_> = std::iter::repeat_n("1", runs).chain(BURSTS).collect();
-    let mut cycles = Box::pin(measure_e2b_cycles(&cluster, &serve, &sizes)).await?;
-    let (bursts, client): (Vec<_>, Vec<_>) =
-        cycles.split_off(cycles.len().saturating_sub(BURSTS.len())).into_iter().unzip();
-    let bursts = Latencies::new(bursts);
-    let client = Latencies::new(client);
-    let cycles = Latencies::new(cycles.into_iter().map(|(elapsed, _)| elapsed).collect());
+    let e2b = Box::pin(compare_e2b(&cluster, &serve, runs)).await?;
     Ok(format!(
         "compatibility APIs\n{environment}\nfast-sandbox create, strong mode  {creates}\n\
-         BoxRun create, exec, remove       {rounds}\nE2B create, echo, kill            {cycles}\n\
-         the same, 100 at once             {bursts}\nits CPU time in E2B's SDK         {client}"
+         BoxRun create, exec, remove       {rounds}\n{e2b}"
     ))
+}
+
+/// Compares E2B's SDK on Boss with the docker CLI, in alternating rounds.
+async fn compare_e2b(cluster: &Cluster, serve: &Serve, runs: usize) -> Result<String, BoxError> {
+    import_e2b_image(cluster).await;
+    let host = cluster.network().and_then(|network| network.namespace(net::Host::client(0)));
+    let docker = Docker::start(&cluster.dir().join("d"), host).await?;
+    docker.call(&["load", "--input", &binaries::find_tool(E2B_ARCHIVE).to_string_lossy()]).await?;
+    let burst = BURST.to_string();
+    let sizes: Vec<_> = std::iter::repeat_n("1", runs.div_ceil(ROUNDS)).chain([&*burst]).collect();
+    let mut times: [Vec<Duration>; 5] = Default::default();
+    let [cycles, docker_cycles, bursts, docker_bursts, client] = &mut times;
+    for _ in 0..ROUNDS {
+        let mut measured = Box::pin(measure_e2b_cycles(cluster, serve, &sizes)).await?;
+        let (elapsed, cpu_time) = measured.pop().ok_or("the SDK has printed no times")?;
+        bursts.push(elapsed);
+        client.push(cpu_time);
+        sleep(PAUSE * 10).await;
+        for (elapsed, _) in measured {
+            cycles.push(elapsed);
+            docker_cycles.push(measure_docker_cycles(&docker, 1).await?);
+        }
+        docker_bursts.push(measure_docker_cycles(&docker, BURST).await?);
+    }
+    let [cycles, docker_cycles, bursts, docker_bursts, client] = times.map(Latencies::new);
+    Ok(format!(
+        "E2B create, echo, kill            {cycles}\ndocker run, exec, rm              {docker_cycles}\n\
+         E2B, {BURST} at once                  {bursts}\nits CPU time in E2B's SDK         {client}\n\
+         docker, {BURST} at once               {docker_bursts}"
+    ))
+}
+
+/// Times the steps of `e2b.py` with the docker CLI. E2B's SDK runs each command in a login shell.
+async fn measure_docker_cycles(docker: &Docker, concurrency: usize) -> std::io::Result<Duration> {
+    let cycle = async |index| {
+        let name = &format!("cycle-{index}");
+        let run = async |args: &[&str]| time_to_exit(docker.command(args)).await;
+        run(&["run", "--detach", "--name", name, "localhost/python", "sleep", "600"]).await?;
+        run(&["exec", name, "/bin/bash", "-l", "-c", "echo ok"]).await?;
+        run(&["rm", "--force", name]).await
+    };
+    let start = Instant::now();
+    futures_util::future::try_join_all((0..concurrency).map(cycle)).await?;
+    Ok(start.elapsed())
 }
 
 /// Imports `localhost/python`, the image of the E2B sandboxes.
 pub(super) async fn import_e2b_image(cluster: &Cluster) {
-    let image = binaries::find_tool("tools/python.tar").display().to_string();
+    let image = binaries::find_tool(E2B_ARCHIVE).display().to_string();
     Bossctl::of(cluster).succeed(&["image", "import", &image]).await;
 }
 

@@ -81,7 +81,7 @@ pub(super) fn bossctl(cluster: &Cluster, args: &[&str]) -> Result<Command, Strin
 /// Waits until the pod is deleted, so that the node's cleanup does not slow down Docker's run.
 pub(super) async fn wait_for_cleanup(cluster: &Cluster) -> Result<(), String> {
     let client = cluster.client(1);
-    let pods = Query::all(Kind::Pod).in_namespace(NAMESPACE);
+    let pods = Query::all(Kind::Pod).in_namespace(NAMESPACE).labels("!boss.dev/warm");
     let gone = wait::until("the pod is deleted", WAIT_TIMEOUT, async || {
         let remaining = client.list(&pods).await.map_err(|error| error.to_string())?;
         wait::holds(remaining.objects.is_empty(), "the pod still exists")

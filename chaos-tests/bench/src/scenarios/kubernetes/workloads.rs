@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{Row, mebibytes, millis};
-use crate::scenarios::baselines::run_checked;
+use crate::scenarios::{baselines::run_checked, whole_command};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const NODES: usize = 100;
@@ -45,7 +45,7 @@ pub(super) async fn measure_replica_binding(runs: usize) -> io::Result<Row> {
     }
     Row::alternating("1,000 replicas bound, ms", runs, async |side, run| {
         let name = format!("web-{run}");
-let api = &apis[side];
+        let api = &apis[side];
         let labels = json!({"app": name});
         let template = json!({"metadata": {"labels": labels}, "spec": pod_spec()});
         let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template});
@@ -53,7 +53,7 @@ let api = &apis[side];
         let watch = format!("{PODS}?watch=true&labelSelector=app%3D{name}");
         let mut events = api.watch(&watch).await?;
         let start = Instant::now();
-let mut bound = HashSet::new();
+        let mut bound = HashSet::new();
         let deployments = "/apis/apps/v1/namespaces/default/deployments";
         api.connect().await?.create(deployments, &deployment).await?;
         while bound.len() < REPLICAS {
@@ -92,7 +92,9 @@ pub(super) async fn measure_with_real_node(spec: Spec, runs: usize) -> io::Resul
         .collect();
     boss_pids.extend(proc::descendants(&boss_pids).iter().map(|stat| stat.id.pid));
     let mut rows = measure_idle(&[boss_pids, kube.pids()]).await;
-    rows.push(measure_pod_starts(&[Api::for_cluster(&cluster)?, kube.api()?], 3 * runs).await?);
+    let apis = [Api::for_cluster(&cluster)?, kube.api()?];
+    rows.push(measure_pod_starts(&apis, 3 * runs).await?);
+    rows.push(Box::pin(measure_apply(&cluster, &kube, &apis, 3 * runs)).await?);
     let helm = |args: &[&str], kubeconfig: &Path| {
         let mut command = Command::new(binaries::find_tool("tools/clients/bin/helm4"));
         command.args(args).env("KUBECONFIG", kubeconfig).env("HOME", cluster.dir());
@@ -132,13 +134,45 @@ async fn measure_idle(pids: &[Vec<i32>; 2]) -> Vec<Row> {
 async fn measure_pod_starts(apis: &[Api; 2], runs: usize) -> io::Result<Row> {
     Row::alternating("create to Running, ms", runs, async |side, run| {
         let name = format!("start-{run}");
-let api = &apis[side];
+        let api = &apis[side];
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": pod_spec()});
         let watch = format!("{PODS}?watch=true&fieldSelector=metadata.name%3D{name}");
         let mut events = api.watch(&watch).await?;
-let mut connection = api.connect().await?;
+        let mut connection = api.connect().await?;
         let start = Instant::now();
         connection.create(PODS, &pod).await?;
+        while events.next().await?["object"]["status"]["phase"] != "Running" {}
+        Ok(millis(start.elapsed()))
+    })
+    .await
+}
+
+/// Measures the time from starting `bossctl apply` or `kubectl apply` until the pod is Running.
+async fn measure_apply(
+    cluster: &Cluster,
+    kube: &Kube,
+    apis: &[Api; 2],
+    runs: usize,
+) -> io::Result<Row> {
+    let file = cluster.dir().join("pod.json");
+    Row::alternating("apply to Running, ms", runs, async |side, run| {
+        let name = format!("apply-{run}");
+        let metadata = json!({"name": name});
+        let pod =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod_spec()});
+        fs::write(&file, pod.to_string())?;
+        let mut command = if side == 0 {
+            whole_command::bossctl(cluster, &[]).map_err(io::Error::other)?
+        } else {
+            let mut kubectl = Command::new(binaries::find_tool("tools/clients/bin/kubectl"));
+            kubectl.env("KUBECONFIG", kube.kubeconfig()).env("HOME", cluster.dir());
+            kubectl
+        };
+        command.args(["apply", "-f"]).arg(&file);
+        let watch = format!("{PODS}?watch=true&fieldSelector=metadata.name%3D{name}");
+        let mut events = apis[side].watch(&watch).await?;
+        let start = Instant::now();
+        whole_command::time_to_exit(command).await?;
         while events.next().await?["object"]["status"]["phase"] != "Running" {}
         Ok(millis(start.elapsed()))
     })
