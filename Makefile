@@ -98,8 +98,8 @@ install: build
 	    $(wildcard $(RELEASE)/boss-wasm) packaging/boss-vm-setup
 
 # Build the archive, Debian packages and OCI images in DIST; FROM=DIR packages prebuilt binaries.
-dist: $(if $(FROM),,build wasm)
-	packaging/dist $(or $(FROM),$(RELEASE)) $(DIST)
+dist: $(if $(FROM),,production)
+	packaging/dist $(or $(FROM),$(CARGO_TARGET_DIR)/production) $(DIST)
 
 # Build the binaries and the benchmark and chaos tools.
 tools: build-deps
