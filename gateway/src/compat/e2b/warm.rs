@@ -170,7 +170,7 @@ async fn dry_run(client: &Client, pod: &v1::Pod) -> Option<v1::Pod> {
 async fn start(api: Api, client: Client, mut pod: v1::Pod) -> Option<String> {
     tokio::time::sleep(START_DELAY).await;
     let metadata = pod.metadata.as_mut()?;
-    // The pod could take the last of a quota from one that somebody has asked for.
+    // A warm pod counts toward quotas, so it could cause a requested pod to be rejected.
     let quotas = client.api::<v1::ResourceQuota>(&*metadata.namespace).list().boxed().await.ok()?;
     if !quotas.items.is_empty() {
         return None;
