@@ -36,6 +36,10 @@ const PENDING_MAX: usize = 4_096;
 /// How long events are batched, so that a burst of decisions produces few log entries and is not
 /// delayed by them.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
+/// The delay after [`SHORT_BATCHES_MAX`] batches without a pause of this length. Pods that start
+/// one after another would otherwise each cost a log entry for their event.
+const LONG_BATCH_DELAY: Duration = Duration::from_secs(1);
+const SHORT_BATCHES_MAX: u32 = 8;
 
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,13 +130,14 @@ pub(crate) struct EventWriter {
     leader: Leader,
     recorder: Recorder,
     limit: RateLimit,
+    delay: BatchDelay,
 }
 
 impl EventWriter {
     /// Creates the controller for one term.
     #[must_use]
     pub(crate) fn new(leader: Leader, recorder: Recorder) -> Self {
-        Self { leader, recorder, limit: RateLimit::default() }
+        Self { leader, recorder, limit: RateLimit::default(), delay: BatchDelay::default() }
     }
 }
 
@@ -153,7 +158,26 @@ impl Controller for EventWriter {
 
     async fn changed(&mut self) {
         self.recorder.arrived.notified().await;
-        tokio::time::sleep(BATCH_DELAY).await;
+        tokio::time::sleep(self.delay.start_batch(self.recorder.clock.monotonic())).await;
+    }
+}
+
+/// Lengthens the batches while events keep arriving.
+#[derive(Default)]
+struct BatchDelay {
+    /// The number of batches since the last pause.
+    batches: u32,
+    last_end: Duration,
+}
+
+impl BatchDelay {
+    /// Returns how long to wait for more events.
+    fn start_batch(&mut self, now: Duration) -> Duration {
+        let has_paused = now >= self.last_end + LONG_BATCH_DELAY;
+        self.batches = if has_paused { 1 } else { self.batches.saturating_add(1) };
+        let delay = if self.batches > SHORT_BATCHES_MAX { LONG_BATCH_DELAY } else { BATCH_DELAY };
+        self.last_end = now + delay;
+        delay
     }
 }
 
@@ -268,6 +292,18 @@ mod tests {
         assert_eq!(event.first_timestamp, Some(timestamp(1_000)));
         assert_eq!(event.last_timestamp, Some(timestamp(2_000)));
         assert!(recorder.take().is_empty());
+    }
+
+    #[test]
+    fn steady_events_get_long_batches_until_they_pause() {
+        let mut delay = BatchDelay::default();
+        let mut now = Duration::ZERO;
+        for batch in 1..100 {
+            let expected = if batch > SHORT_BATCHES_MAX { LONG_BATCH_DELAY } else { BATCH_DELAY };
+            assert_eq!(delay.start_batch(now), expected);
+            now += expected + LONG_BATCH_DELAY / 2;
+        }
+        assert_eq!(delay.start_batch(now + LONG_BATCH_DELAY / 2), BATCH_DELAY);
     }
 
     #[test]

@@ -20,11 +20,11 @@ const QUEUE_MAX: usize = 256;
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 /// Events are written without batching if they arrive at least this far apart. The first
 /// [`UNBATCHED_MAX`] events of a faster burst are not batched either.
-const SLOW_INTERVAL: Duration = Duration::from_millis(100);
-const UNBATCHED_MAX: u32 = 32;
+const SLOW_INTERVAL: Duration = Duration::from_millis(500);
+const UNBATCHED_MAX: u32 = 12;
 /// In a burst, events are batched for this long: a separate write costs as much for an event as for
 /// a pod's status.
-const BATCH_DELAY: Duration = Duration::from_millis(250);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Normal events wait this long, so that they do not compete with the status update and the first
 /// command for which the pod's creator is waiting.
 const NORMAL_DELAY: Duration = Duration::from_millis(100);
@@ -129,15 +129,17 @@ impl Writer {
         let mut quiet_until: HashMap<String, Duration> = HashMap::new();
         let mut detector = BurstDetector::default();
         let mut batch = Vec::new();
-        while receive_batch(&mut receiver, &mut batch).await {
+        while let received @ 1.. = receiver.recv_many(&mut batch, QUEUE_MAX).await {
+            let was_burst = detector.is_burst(received, self.clock.monotonic());
+            extend_batch(&mut receiver, &mut batch, was_burst).await;
             let now = self.clock.monotonic();
+            let is_burst = detector.is_burst(batch.len() - received, now) || was_burst;
             quiet_until.retain(|_, until| *until > now);
             batch.retain(|event| {
                 event.r#type != "Normal" || !quiet_until.contains_key(event_namespace(event))
             });
             let namespaces: Vec<String> =
                 batch.iter().map(|event| event_namespace(event).to_owned()).collect();
-            let is_burst = detector.is_burst(batch.len(), now);
             let events = std::mem::take(&mut batch);
             let results = if is_burst && events.len() > 1 {
                 Box::pin(self.write_batch(events)).await
@@ -150,9 +152,6 @@ impl Writer {
                 if error.detail().reason == "TOO_MANY_EVENTS" {
                     quiet_until.insert(namespace, now + QUIET_PERIOD);
                 }
-            }
-            if is_burst && receiver.len() < QUEUE_MAX / 4 {
-                tokio::time::sleep(BATCH_DELAY).await;
             }
         }
     }
@@ -183,20 +182,19 @@ impl Writer {
     }
 }
 
-/// Fills the empty `batch`, and returns false if the queue is closed. A warning ends the delay.
-async fn receive_batch(
+/// Waits for more events. Outside a burst, a warning ends the delay.
+async fn extend_batch(
     receiver: &mut mpsc::Receiver<v1::Event>,
     batch: &mut Vec<v1::Event>,
-) -> bool {
-    receiver.recv_many(batch, QUEUE_MAX).await;
+    is_burst: bool,
+) {
     let gather = async {
         while batch.len() < QUEUE_MAX / 4
-            && batch.iter().all(|event| event.r#type == "Normal")
+            && (is_burst || batch.iter().all(|event| event.r#type == "Normal"))
             && receiver.recv_many(batch, QUEUE_MAX).await > 0
         {}
     };
-    let _ = tokio::time::timeout(NORMAL_DELAY, gather).await;
-    !batch.is_empty()
+    let _ = tokio::time::timeout(if is_burst { BATCH_DELAY } else { NORMAL_DELAY }, gather).await;
 }
 
 /// The namespace of the event's object.
@@ -225,8 +223,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn normal_events_are_delayed_unless_a_warning_follows() {
-        for (last_type, expected) in [("Normal", NORMAL_DELAY), ("Warning", NORMAL_DELAY / 4)] {
+    async fn normal_events_are_delayed_unless_a_warning_follows_outside_a_burst() {
+        for (last_type, is_burst, expected) in [
+            ("Normal", false, NORMAL_DELAY),
+            ("Warning", false, NORMAL_DELAY / 4),
+            ("Warning", true, BATCH_DELAY),
+        ] {
             let (sender, mut receiver) = mpsc::channel(QUEUE_MAX);
             let event = |name: &str| v1::Event { r#type: name.to_owned(), ..Default::default() };
             let send = async {
@@ -236,7 +238,7 @@ mod tests {
             };
             let start = tokio::time::Instant::now();
             let mut batch = Vec::new();
-            tokio::join!(send, receive_batch(&mut receiver, &mut batch));
+            tokio::join!(send, extend_batch(&mut receiver, &mut batch, is_burst));
             assert_eq!((batch.len(), start.elapsed()), (2, expected));
         }
     }
