@@ -341,6 +341,8 @@ fuzz: build-deps
 	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-gateway -p boss-server -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
 
 # Compare this build with the last release in alternating rounds; needs root and an idle machine.
+# Incremental builds run slower, and the release is not one.
+bench-compare: export CARGO_INCREMENTAL := 0
 bench-compare: deps
 	release=$$(./.ci/release $(BENCH_PROFILE)) && \
 	    $(CARGO) build --locked --profile $(BENCH_PROFILE) --workspace --bins && \

@@ -48,8 +48,12 @@ async fn measure_sandboxes() -> Result<Sample, BoxError> {
     let placement = Placement::Isolated(Isolation::default());
     let mut cluster = Cluster::prepare(Spec { servers: 3, nodes: 1, placement, ..Spec::default() });
     shell_image::preload(cluster.layout())?;
+    use_first_server(&cluster)?;
     cluster.isolate_machines(placement).await;
     let cluster = cluster.bring_up().await;
+    if cluster.leader().await != 1 {
+        cluster.client(1).transfer_leader(Some(1)).await?;
+    }
     let serve = Serve::start(&cluster, &["--e2b-image", "localhost/python"]).await;
     compat_apis::import_e2b_image(&cluster).await;
     let e2b = async |concurrency: &[&str]| -> Result<Vec<Duration>, BoxError> {
@@ -70,6 +74,21 @@ async fn measure_sandboxes() -> Result<Sample, BoxError> {
     let mut sample: Sample = costs.map(|(name, cost)| (name.to_owned(), cost)).into();
     sample.extend(Box::pin(measure_running_sandbox(&cluster)).await?);
     Ok(sample)
+}
+
+/// Makes the agent and `bossctl` connect to server 1. They would choose a random server, and calls
+/// through a follower cost more, which would look like a difference between the builds.
+fn use_first_server(cluster: &Cluster) -> Result<(), BoxError> {
+    let layout = cluster.layout();
+    let nodes = layout.plan().nodes.iter();
+    let configs = nodes.map(|node| layout.node_directory(node).join("node.toml"));
+    let first = format!("servers = [\"{}\"]", cluster.addresses(1).api);
+    for path in configs.chain([layout.context_path()]) {
+        let text = fs::read_to_string(&path)?;
+        let all = text.lines().find(|line| line.starts_with("servers = "));
+        fs::write(&path, text.replace(all.ok_or("a configuration lists no servers")?, &first))?;
+    }
+    Ok(())
 }
 
 /// Measures exec, wake, fork and claim. They go through `bossctl`, so that each build uses its own
