@@ -1,7 +1,7 @@
 //! Tests secrets in environment variables: the sandbox gets the value, only its node can read the
 //! secret, and no file holds the plaintext.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use boss_base::{journal::hash, pki::IssuedCert};
 use boss_chaos_tests::{
@@ -167,4 +167,26 @@ async fn only_the_sandbox_and_its_node_get_a_secret() {
     admin.delete::<v1::Pod>("default", "taker").await.expect("the delete succeeds");
     cluster.wait_until_deleted::<v1::Pod>("default", "taker").await;
     assert!(!may_get(&pod_node, "s").await, "no pod on this node references the secret any more");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_secret_of_a_new_cluster_is_filled_once_the_signing_key_is_active() {
+    let cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
+    let admin = cluster.admin();
+    let account = v1::ServiceAccount { metadata: Some(metadata("ci")), ..Default::default() };
+    admin.create(account).await.unwrap();
+    let annotations = [("kubernetes.io/service-account.name".to_owned(), "ci".to_owned())].into();
+    let secret = v1::Secret {
+        metadata: Some(v1::ObjectMeta { annotations, ..metadata("ci") }),
+        r#type: "kubernetes.io/service-account-token".to_owned(),
+        ..v1::Secret::default()
+    };
+    cluster.wait("the Secret is created", async || admin.create(secret.clone()).await).await;
+    // The timeout is shorter than the controller's resync interval.
+    let filled = wait::until("the Secret has a token", Duration::from_secs(40), async || {
+        let stored = admin.get::<v1::Secret>("default", "ci").await;
+        let stored = stored.map_err(|status| status.to_string())?;
+        wait::holds(stored.data.contains_key("token"), "it has none")
+    });
+    wait::or_fail(filled.await);
 }

@@ -22,6 +22,8 @@ use crate::{
 /// Tokens are renewed early, because users copy them out of the cluster.
 const RENEWAL_AGE: Duration = Duration::from_secs(24 * 3_600);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// No event reports the end of a failure: a new cluster's signing key becomes active with time.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Issues and renews the tokens.
 pub(crate) struct TokenSecrets {
@@ -33,6 +35,8 @@ pub(crate) struct TokenSecrets {
     issuer: TokenIssuer,
     /// Whether a Secret waits for its service account to be created.
     awaits_account: bool,
+    /// Whether a token could not be issued.
+    has_failed: bool,
 }
 
 impl TokenSecrets {
@@ -45,7 +49,16 @@ impl TokenSecrets {
     ) -> Self {
         let changes = leader.changes(&[Kind::Secret, Kind::ServiceAccount, Kind::SigningKey]);
         let issuer = TokenIssuer::new(authenticator.cluster_id().clone(), sealer.clone());
-        Self { leader, changes, clock, sealer, authenticator, issuer, awaits_account: false }
+        Self {
+            leader,
+            changes,
+            clock,
+            sealer,
+            authenticator,
+            issuer,
+            awaits_account: false,
+            has_failed: false,
+        }
     }
 
     fn plan(&mut self, view: &View, record: &Record) -> Option<Write> {
@@ -62,6 +75,7 @@ impl TokenSecrets {
             .filter(|account| issued_for.is_none_or(|uid| *uid == account.metadata().uid))?;
         self.fill(view, record, secret, account).unwrap_or_else(|error| {
             tracing::warn!(%error, secret = %record.key, "failed to issue a token");
+            self.has_failed = true;
             None
         })
     }
@@ -114,6 +128,7 @@ impl Controller for TokenSecrets {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
         self.awaits_account = false;
+        self.has_failed = false;
         let (keys, writes): (Vec<_>, Vec<_>) = scan(&view, || {
             view.list(Kind::Secret, None)
                 .filter_map(|record| Some((record.key.clone(), self.plan(&view, record)?)))
@@ -124,7 +139,7 @@ impl Controller for TokenSecrets {
                 tracing::warn!(%error, "failed to store a token");
             }
         }
-        Ok(NextRun::Within(RESYNC_INTERVAL))
+        Ok(NextRun::Within(if self.has_failed { RETRY_INTERVAL } else { RESYNC_INTERVAL }))
     }
 
     async fn changed(&mut self) {
