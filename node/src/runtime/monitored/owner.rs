@@ -16,6 +16,7 @@ use crate::runtime::{container, process};
 /// A symlink to the provider's name, used when the plan is unreadable: the plan is written last,
 /// and a power failure may leave it empty.
 const LINK: &str = "provider";
+const TRIAL_PREFIX: &str = "probe-";
 
 /// A sandbox of any provider.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +48,7 @@ pub fn is_known_to_old_agents(provider: &str) -> bool {
 /// the previous one.
 #[must_use]
 pub fn trial_id(provider: &str) -> SandboxId {
-    SandboxId { uid: format!("probe-{provider}"), attempt: 1 }
+    SandboxId { uid: format!("{TRIAL_PREFIX}{provider}"), attempt: 1 }
 }
 
 /// The sandboxes below `root`, or those of one pod, ordered by id.
@@ -96,12 +97,18 @@ fn read(dir: &Path) -> io::Result<PlanHeader> {
         header.provider = Some(match fs::read_link(dir.join(LINK)) {
             Ok(name) => name.to_string_lossy().into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                legacy_provider(dir).to_owned()
+                trial_provider(dir).unwrap_or_else(|| legacy_provider(dir)).to_owned()
             }
             Err(error) => return Err(error),
         });
     }
     Ok(header)
+}
+
+/// Returns the provider of a trial sandbox. Self-tests run while a starting agent lists the
+/// sandboxes, so it may see one that has no link yet.
+fn trial_provider(dir: &Path) -> Option<&str> {
+    dir.parent()?.file_name()?.to_str()?.strip_prefix(TRIAL_PREFIX)
 }
 
 /// Infers the provider of a sandbox that an old agent created. Old agents did not record the
@@ -140,6 +147,13 @@ mod tests {
             fs::create_dir(dir.path().join(FILES)).unwrap();
         }
         provider_of(dir.path()).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_trial_sandbox_belongs_to_its_provider_before_it_has_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join(trial_id("microvm").relative_dir())).unwrap();
+        assert_eq!(list(root.path(), None).unwrap()[0].provider, "microvm");
     }
 
     #[test]
