@@ -1,5 +1,5 @@
-//! Tests secrets in environment variables: the sandbox gets the value, only its node can read the
-//! secret, and no file holds the plaintext.
+//! Tests Secrets: the sandbox gets the value, only its node can read the Secret, no file holds the
+//! plaintext, and a token Secret gets its token.
 
 use std::{fs, path::Path, time::Duration};
 
