@@ -3,7 +3,7 @@
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
-    inspect, manifests, wait,
+    http, inspect, manifests, wait,
 };
 use boss_proto::v1;
 use nix::sys::signal::Signal;
@@ -138,9 +138,10 @@ async fn following_an_empty_log_resumes_after_its_server_dies() {
         .expect("the create succeeds");
     cluster.wait_for_phase("silent", "Running").await;
     let following = bossctl.start(&["logs", "-f", "--tail", "1", "silent"], None);
-    // Kill the servers in turn to hit the one in use. On a busy host, the first rounds may come
-    // before bossctl has connected.
-    for id in cluster.server_ids().cycle().take(12) {
+    // A server counts the call just before it responds. If it dies in between, bossctl retries
+    // silently, and another round is needed.
+    for _ in 0..5 {
+        let id = wait_for_log_stream(&cluster).await;
         if following.stderr().contains("interrupted") {
             break;
         }
@@ -152,6 +153,21 @@ async fn following_an_empty_log_resumes_after_its_server_dies() {
     let output = following.wait().await;
     assert_eq!((output.code, output.stdout.as_str()), (0, "at last\n"), "{output:?}");
     assert!(output.stderr.contains("interrupted"), "{output:?}");
+}
+
+/// Waits until a server has opened a log stream since it started, and returns its ID.
+async fn wait_for_log_stream(cluster: &Cluster) -> u64 {
+    const OPENED: &str = r#"boss_server_calls_total{method="/boss.v1.Pods/Logs",code="Ok"}"#;
+    let find = async || {
+        for id in cluster.server_ids() {
+            let response = http::get(&cluster.addresses(id).http, "/metrics").await;
+            if response.is_ok_and(|(_, metrics)| metrics.contains(OPENED)) {
+                return Ok(id);
+            }
+        }
+        Err("no server has opened one")
+    };
+    cluster.wait("a log stream is open", find).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
