@@ -66,9 +66,15 @@ impl Feed {
         &self.node
     }
 
-    /// Returns the namespace of each of the node's pods.
+    /// Returns the distinct namespaces of the node's pods. It seeks from one to the next, because
+    /// every stream calls it when a pod on any node gets an address.
     pub(super) fn namespaces(&self) -> impl Iterator<Item = &str> {
-        self.pods.keys().map(|key| &*key.namespace)
+        let first_pods = std::iter::successors(self.pods.keys().next(), |key| {
+            // Appending NUL gives the smallest string that sorts after the namespace.
+            let start = Key::new(Kind::Pod, format!("{}\0", key.namespace), "");
+            self.pods.range(start..).next().map(|(key, _)| key)
+        });
+        first_pods.map(|key| &*key.namespace)
     }
 
     /// Whether the rules of other nodes may contain addresses of this one.
@@ -119,5 +125,24 @@ impl Feed {
         let unused = unused.collect();
         self.groups.retain(|_, (id, _)| used.contains(id));
         unused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controllers::testing::registry_of;
+
+    #[test]
+    fn each_namespace_is_visited_once_however_many_pods_it_has() {
+        let (mut feed, _) = Feed::new(NodeName::new("n1"), &registry_of(Vec::new()));
+        assert_eq!(feed.namespaces().next(), None);
+        let namespaces = ["a", "a-b", "a0", "b"];
+        for namespace in namespaces {
+            for name in ["0", "web", "zzz"] {
+                feed.pods.insert(Key::new(Kind::Pod, namespace, name), PodNetworkRules::default());
+            }
+        }
+        assert_eq!(feed.namespaces().collect::<Vec<_>>(), namespaces);
     }
 }
