@@ -3,6 +3,7 @@
 
 mod containers;
 mod forks;
+mod hibernation;
 mod sandboxes;
 mod streams;
 

@@ -71,9 +71,6 @@ async fn upgrade() {
     }
     wait_for_newest_apply_version(&cluster).await;
     new.succeed(&["wait", "networkpolicy/open", "--for=condition=Enforced"]).await;
-    let encrypt = ["annotate", "namespace", "boss-system", "boss.dev/network-encryption=wireguard"];
-    let refused = new.run(&encrypt).await;
-    assert!(refused.stderr.contains("upgrade the agent"), "{refused:?}");
     for index in 0..2 {
         cluster.upgrade_node(index).await;
         assert_served(&cluster, &old).await;

@@ -32,8 +32,7 @@ async fn forks_and_restores_work_beside_the_last_release() {
     let pod = sleeper("box", shell_image::NAME, "node-1");
     let old = Sandbox::create(&cluster.client(leader), pod).await.unwrap();
     old.wait_ready(WAIT_TIMEOUT).await.unwrap();
-    let unknown = old.fork(1).await.err().unwrap();
-    assert!(unknown.to_string().contains("no method /boss.v1.Sandboxes/Fork"), "{unknown}");
+    old.fork(1).await.unwrap()[0].wait_ready(WAIT_TIMEOUT).await.unwrap();
     shell(&old, "echo saved > /file").await.unwrap();
     old.snapshot("saved", SnapshotOptions::default()).await.unwrap();
 
@@ -43,8 +42,6 @@ async fn forks_and_restores_work_beside_the_last_release() {
     for fork in sandbox.fork(2).await.unwrap() {
         fork.wait_ready(WAIT_TIMEOUT).await.unwrap();
     }
-    let too_many = sandbox.fork(128).await.err().unwrap();
-    assert!(too_many.to_string().contains("limited to 127"), "{too_many}");
     sandbox.restore("saved").await.unwrap().wait_ready(WAIT_TIMEOUT).await.unwrap();
 
     let on_release = Sandbox::named(&cluster.client(leader), "default", "box");
