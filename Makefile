@@ -51,6 +51,7 @@ Test more (root)
   test-long      Run the long tests, the emulated host and the package tests
   upgrade        Upgrade a cluster from the last release, under load
   chaos          Inject faults for MINUTES, and check the histories
+  explore        Run random operations on sandboxes for MINUTES, against a model
 Measure
   bench          Measure failover, pod start and idle cost
   bench-compare  Compare this build's speed with the last release's (root)
@@ -154,6 +155,7 @@ test-long: deps
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'not package(boss-node) and test(/(^|::)long::/)'
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
+	$(MAKE) explore MINUTES=20
 	$(MAKE) test-dist
 	$(MAKE) test-emulated-host
 
@@ -209,7 +211,7 @@ python: check-deps
 	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
 	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
 	$(PYTHON_TOOLS)/ruff check --no-cache .
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null python/boss_sdk python/examples python/tests
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
@@ -301,6 +303,11 @@ bench: tools
 # Inject faults into clusters for MINUTES and check their histories, or repeat one SEED; needs root.
 chaos: deps tools
 	$(if $(SEED),$(RELEASE)/boss-chaos sprint --seed $(SEED) --keep,$(RELEASE)/boss-chaos run --minutes $(MINUTES))
+
+# Run random sequences of operations for MINUTES, starting at SEED, and check them against a model; needs root.
+explore: deps
+	$(CARGO) build --locked --workspace --bins
+	$(DEBUG)/boss-chaos explore --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
 
 # Test the units of docs/systemd in a virtual machine; needs root, QEMU and mmdebstrap.
 test-systemd: build

@@ -172,7 +172,9 @@ impl Bucket {
         assert_eq!(process.wait_blocking(), Exit::Code(0), "{method} {path}");
     }
 
-    fn address(&self) -> String {
+    /// The service's host and port.
+    #[must_use]
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port.number())
     }
 

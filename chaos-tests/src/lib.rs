@@ -32,6 +32,7 @@ pub mod tokens;
 pub mod workload;
 
 pub mod bugs;
+pub mod explore;
 pub mod forks;
 pub mod kubernetes_clients;
 pub mod longevity;

@@ -166,7 +166,7 @@ fn owner_of(run: &Path) -> Option<ProcessId> {
 }
 
 /// Removes the cgroups of a run's sandboxes, as listed in their `spec.json` files.
-fn remove_sandbox_cgroups(run: &Path) {
+pub(crate) fn remove_sandbox_cgroups(run: &Path) {
     for spec in find_files("spec.json", run) {
         let spec: serde_json::Value = fs::read(spec)
             .ok()
@@ -197,7 +197,7 @@ fn find_files(name: &str, dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Removes the pod networks of a run's agents, whose ids are in their state directories.
-fn remove_networks_of(run: &Path) {
+pub(crate) fn remove_networks_of(run: &Path) {
     for owner in find_files("node.json", run) {
         let owner: serde_json::Value = fs::read(owner)
             .ok()

@@ -71,6 +71,11 @@ impl Cluster {
         self.layout.node_directory(&self.layout.plan().nodes[index]).join("state")
     }
 
+    /// Makes an agent's later starts run another program, such as a wrapper.
+    pub fn use_node_binary(&mut self, index: usize, program: PathBuf) {
+        self.nodes[index].use_binary(program);
+    }
+
     /// Makes an agent's next process exit when it reaches the failpoint for the `times`th time.
     pub fn set_node_failpoint(&mut self, index: usize, point: &str, times: u64) {
         self.nodes[index].set_failpoint(point, times);

@@ -23,6 +23,7 @@ mod disks;
 mod docker;
 mod drains;
 mod durability;
+mod explore;
 mod failover;
 mod hash_check;
 mod joining;

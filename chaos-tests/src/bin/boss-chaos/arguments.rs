@@ -10,6 +10,8 @@ use boss_chaos_tests::{
 };
 use clap::{Args, Parser, Subcommand};
 
+use crate::explore::Explore;
+
 /// Starts clusters of real processes in separate network namespaces, injects faults while clients
 /// work, and checks the recorded history. Build all binaries with the same profile first.
 #[derive(Debug, Parser)]
@@ -28,6 +30,8 @@ pub(crate) enum ChaosCommand {
     /// Run one cluster for a long time under repeated faults, and check that its resource usage
     /// does not grow
     Life(Longevity),
+    /// Run random sequences of what users and operators do, and check them against a model.
+    Explore(Explore),
     /// Minimize a failing sprint by removing faults, clients and operations while it still fails.
     Shrink(Shrink),
     /// Kill servers and agents at each of their failpoints while clients work. Needs `make points`.

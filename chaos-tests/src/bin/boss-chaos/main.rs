@@ -7,6 +7,7 @@
 )]
 
 mod arguments;
+mod explore;
 
 use std::{
     path::Path,
@@ -56,6 +57,7 @@ fn main() -> ExitCode {
         ChaosCommand::Sprint(sprint) => run_sprint(&sprint),
         ChaosCommand::Run(run) => run_sprints(&run),
         ChaosCommand::Life(args) => longevity(&args),
+        ChaosCommand::Explore(args) => explore::run(&args),
         ChaosCommand::Shrink(args) => shrink(&args),
     };
     match result {

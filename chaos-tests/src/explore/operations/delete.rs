@@ -1,0 +1,82 @@
+//! Deletes sandboxes, by a command or by their expiry, and the Secret that they refer to.
+
+use boss_proto::v1;
+use serde_json::json;
+
+use super::{Done, Operation};
+use crate::explore::{
+    checks,
+    fault::Guarantee,
+    model::{Model, Origin, tenant},
+    step::Step,
+    world::{SECRET, World},
+};
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    operation!("delete", Model::exists, delete).essential().weight(1),
+    operation!("expire", Model::exists, expire).weight(1),
+    operation!(
+        "delete-secret",
+        |model, slot| uses_secret(model, slot) && model.can_start(slot),
+        delete_secret
+    )
+    .weight(4),
+    operation!(
+        "create-secret",
+        |model, slot| model.deleted_secrets.contains(tenant(slot)),
+        create_secret
+    )
+    .weight(1),
+];
+
+fn uses_secret(model: &Model, slot: usize) -> bool {
+    model.sandboxes.get(&slot).is_some_and(|sandbox| sandbox.uses_secret)
+}
+
+async fn delete(world: &mut World, step: Step) -> Done {
+    let name = world.name(step.slot);
+    match world.model.sandboxes[&step.slot].origin {
+        Origin::Docker if step.flip(0) => {
+            drop(world.docker(step.slot, &format!("rm -f {name}")).await?)
+        }
+        Origin::E2b if step.flip(0) => {
+            world.e2b(step.slot, &format!("DELETE /sandboxes/{name}"), json!({}), &[]).await?;
+        }
+        _ => return remove(world, step.slot).await,
+    }
+    wait_until_gone(world, step.slot).await
+}
+
+/// Deletes the slot's sandbox with `bossctl`.
+pub(super) async fn remove(world: &mut World, slot: usize) -> Done {
+    world.must(tenant(slot), &format!("rm -f {}", world.name(slot))).await?;
+    wait_until_gone(world, slot).await
+}
+
+async fn expire(world: &mut World, step: Step) -> Done {
+    world.must(tenant(step.slot), &format!("extend --exact {} 2s", world.name(step.slot))).await?;
+    wait_until_gone(world, step.slot).await
+}
+
+async fn wait_until_gone(world: &mut World, slot: usize) -> Done {
+    checks::eventually(async || match world.pod(slot).await {
+        Some(v1::Pod { status, .. }) => {
+            Err(Guarantee::DoesWhatItSays
+                .violated("a deleted sandbox stays", format!("{status:?}")))
+        }
+        None => Ok(()),
+    })
+    .await?;
+    world.model.sandboxes.remove(&slot);
+    Ok(())
+}
+
+async fn delete_secret(world: &mut World, step: Step) -> Done {
+    world.must(tenant(step.slot), &format!("delete secret {SECRET}")).await?;
+    world.model.deleted_secrets.insert(tenant(step.slot));
+    Ok(())
+}
+
+async fn create_secret(world: &mut World, step: Step) -> Done {
+    world.create_secret(tenant(step.slot)).await
+}

@@ -1,0 +1,101 @@
+//! Moves sandboxes, alone or by a drain, also while an agent or the server is killed.
+
+use boss_proto::hibernation as moves;
+
+use super::{Done, Operation, hibernation, kills};
+use crate::explore::{
+    checks,
+    fault::Guarantee,
+    model::{Model, SLOTS, State, tenant},
+    step::Step,
+    world::{NODES, World},
+};
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    operation!("move", Model::exists, move_sandbox).weight(5),
+    operation!("move-with-kill", Model::is_running, move_with_kill).on_cluster().weight(2),
+    operation!("drain", Model::exists, drain).on_cluster(),
+];
+
+async fn move_sandbox(world: &mut World, step: Step) -> Done {
+    let source = node_of(world, step.slot).await;
+    let mut obstacles = hibernation::obstacles(&world.model, step.slot);
+    if source.is_empty() {
+        obstacles.push("bucket");
+    }
+    let line = format!("move {}", world.name(step.slot));
+    let has_moved = world.attempt(tenant(step.slot), &line, &obstacles).await?.is_some();
+    mark_restored(world, step.slot);
+    if has_moved == (node_of(world, step.slot).await == source) && !source.is_empty() {
+        let summary =
+            if has_moved { "a move has changed nothing" } else { "a refused move has happened" };
+        return Err(Guarantee::DoesWhatItSays.violated(summary, source));
+    }
+    Ok(())
+}
+
+/// The outcome of this move is unknown, but the sandbox must be whole afterwards.
+async fn move_with_kill(world: &mut World, step: Step) -> Done {
+    let command = world.spawn(tenant(step.slot), &format!("move {}", world.name(step.slot)), None);
+    let phase = step.pick(1, &["Copying", "Transferring", "Restoring"]);
+    let is_moving = async |world: &World, phase: &str| {
+        let pod = world.pod(step.slot).await.unwrap_or_default();
+        moves::active_move(&pod).is_some_and(|(progress, _)| progress.phase.contains(phase))
+    };
+    checks::eventually(async || {
+        let is_time = !command.process().is_running() || is_moving(world, phase).await;
+        if is_time {
+            Ok(())
+        } else {
+            Err(Guarantee::DoesWhatItSays.violated("a move is stuck", phase))
+        }
+    })
+    .await?;
+    kills::kill(world, step).await?;
+    world.finish(command).await?;
+    mark_restored(world, step.slot);
+    checks::eventually(async || {
+        if is_moving(world, "").await {
+            Err(Guarantee::DoesWhatItSays.violated("a move is stuck", ""))
+        } else {
+            Ok(())
+        }
+    })
+    .await
+}
+
+async fn drain(world: &mut World, step: Step) -> Done {
+    let node = world.cluster.node_name(step.pick(0, &Vec::from_iter(0..NODES))).to_owned();
+    let output = world.run("", &format!("drain {node} --wait-timeout 90s")).await?;
+    world.must("", &format!("uncordon {node}")).await?;
+    let text = output.stdout + &output.stderr;
+    for slot in (0..SLOTS).filter(|slot| world.model.exists(*slot)).collect::<Vec<_>>() {
+        mark_restored(world, slot);
+        let state = world.pod(slot).await.as_ref().map(checks::state_of);
+        let is_named = text.contains(&world.name(slot));
+        let sandbox = world.model.sandboxes.get_mut(&slot).expect("the sandbox exists");
+        // A sandbox that depends on inode numbers is hibernated in place.
+        if is_named && sandbox.contents.runs("sqlite") && state == Some(State::Hibernated) {
+            sandbox.state = State::Hibernated;
+        } else if !is_named
+            && output.code == 0
+            && sandbox.state == State::Running
+            && node_of(world, slot).await == node
+        {
+            return Err(
+                Guarantee::DoesWhatItSays.violated("a drain has left a sandbox in silence", text)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The node of the slot's sandbox. It is empty while the sandbox is in the bucket.
+pub(super) async fn node_of(world: &World, slot: usize) -> String {
+    world.pod(slot).await.and_then(|pod| pod.spec).unwrap_or_default().node_name
+}
+
+/// A move that fails may also have hibernated and woken the sandbox.
+fn mark_restored(world: &mut World, slot: usize) {
+    world.model.sandboxes.entry(slot).and_modify(|sandbox| sandbox.contents.was_restored = true);
+}

@@ -1,0 +1,6 @@
+//! What a cluster under exploration runs on and connects to.
+
+pub(super) mod hosts;
+pub(super) mod image;
+pub(super) mod throttle;
+pub(super) mod webhooks;

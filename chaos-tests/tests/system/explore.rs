@@ -1,0 +1,20 @@
+//! Runs a few fixed seeds of `boss-chaos explore`. `make explore` runs fresh ones.
+
+use boss_base::skip;
+use boss_chaos_tests::{
+    explore::{self, Plan},
+    run_dir,
+};
+
+#[test]
+fn random_operations_of_fixed_seeds_keep_every_guarantee() {
+    if let Some(reason) = explore::unsupported_reason() {
+        return skip::missing(reason);
+    }
+    for seed in [1, 2, 3] {
+        let report = run_dir::root().join("reports").join(format!("explore-seed-{seed}"));
+        let outcome = explore::run(Plan::Random { seed, steps: 16, without: &[] }, &report);
+        let outcome = outcome.expect("the cluster starts");
+        assert!(outcome.fault.is_none(), "{}# logs: {}", outcome.script(), report.display());
+    }
+}
