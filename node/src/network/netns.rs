@@ -105,6 +105,9 @@ fn enter_new(pin: &Path) -> io::Result<NetnsHandles> {
         for (name, value) in SYSCTLS {
             fs::write(Path::new("/proc/sys/net/ipv4").join(name), value)?;
         }
+        // Go servers use Multipath TCP where it is enabled, and CRIU cannot save such a socket. Not
+        // every kernel has it.
+        let _ = fs::write("/proc/sys/net/mptcp/enabled", "0");
         Ok(mount_bind(THREAD_NETNS, pin)?)
     })
 }

@@ -33,18 +33,19 @@ pub(crate) fn enter_network(config: ContainerConfig<'_>) -> io::Result<()> {
 }
 
 /// Lets every user bind ports below 1024 and send pings in this process's new network namespace, as
-/// in a pod's. `proc` is a procfs mount. Failures are ignored, since the host's security policy may
-/// forbid the change.
-pub(super) fn allow_unprivileged_ports_and_ping(proc: &OwnedFd) {
+/// in a pod's, and disables Multipath TCP, which CRIU cannot save. `proc` is a procfs mount. Failures
+/// are ignored, since the host's security policy may forbid the change.
+pub(super) fn set_default_sysctls(proc: &OwnedFd) {
     let set = |name: &str, value: &str| {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-        let file = openat(proc, format!("sys/net/ipv4/{name}"), flags, Mode::empty());
+        let file = openat(proc, format!("sys/net/{name}"), flags, Mode::empty());
         file.and_then(|file| rustix::io::write(file, value.as_bytes())).is_ok()
     };
-    set("ip_unprivileged_port_start", "0");
+    set("mptcp/enabled", "0");
+    set("ipv4/ip_unprivileged_port_start", "0");
     // Both ends of the range must exist in the user namespace.
     let mut last_groups = [i32::MAX.unsigned_abs(), ID_RANGE_SIZE - 1, 0].into_iter();
-    last_groups.any(|last| set("ping_group_range", &format!("0 {last}")));
+    last_groups.any(|last| set("ipv4/ping_group_range", &format!("0 {last}")));
 }
 
 /// Brings up the loopback interface, which is down in a new namespace.

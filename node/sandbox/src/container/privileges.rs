@@ -14,7 +14,7 @@ use rustix::{
     },
 };
 
-use super::{Context, Identity, Seccomp, Security, seccomp};
+use super::{Container, Context, Identity, Network, Seccomp, Security, seccomp};
 
 /// The default capabilities of container runtimes.
 const DEFAULT_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
@@ -66,10 +66,16 @@ impl Privileges {
 
     /// Also includes the container's named seccomp profile. The process must call
     /// [`Self::install_localhost_profile`] between [`Self::apply`] and `exec`.
-    pub(crate) fn for_program(security: &Security) -> io::Result<Self> {
+    pub(crate) fn for_program(container: &Container) -> io::Result<Self> {
+        let security = &container.security;
+        let mut privileges = Self::new(security)?;
+        // CRIU cannot save a Multipath TCP socket. In other networks, a sysctl disables them.
+        if container.network == Network::Host {
+            privileges.filter = privileges.filter.map(seccomp::without_multipath_tcp);
+        }
         let localhost_filter =
             security.localhost_profile.as_ref().map(|profile| profile.filter.instructions());
-        Ok(Self { localhost_filter, ..Self::new(security)? })
+        Ok(Self { localhost_filter, ..privileges })
     }
 
     /// Installs the named profile. This is the last step before `exec`, so that a profile can

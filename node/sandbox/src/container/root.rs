@@ -72,7 +72,7 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
         fchdir(&files)?;
     }
     if container.network == super::Network::None && !config.has_joined {
-        super::network::allow_unprivileged_ports_and_ping(&proc);
+        super::network::set_default_sysctls(&proc);
     }
     set_sysctls(Owner::Container)?;
     let is_real_root = is_real_root && users.is_none();

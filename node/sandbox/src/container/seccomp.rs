@@ -116,6 +116,12 @@ pub(super) fn filter(capabilities: CapabilitySet) -> Vec<sock_filter> {
     bpf::program(rules_by_arch(capabilities))
 }
 
+/// Makes a filter also refuse Multipath TCP sockets, as a kernel without them does.
+pub(super) fn without_multipath_tcp(filter: Vec<sock_filter>) -> Vec<sock_filter> {
+    let socket = u32::try_from(libc::SYS_socket).expect("system call numbers fit in a u32");
+    [bpf::without_protocol(AUDIT_ARCH, socket, libc::IPPROTO_MPTCP.unsigned_abs()), filter].concat()
+}
+
 fn rules_by_arch(capabilities: CapabilitySet) -> impl Iterator<Item = ArchRules> {
     let number = |call: c_long| u32::try_from(call).expect("system call numbers fit in a u32");
     let clones = [libc::SYS_clone, libc::SYS_clone3].map(number);

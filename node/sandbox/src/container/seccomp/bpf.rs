@@ -69,6 +69,21 @@ pub(super) fn program(architectures: impl IntoIterator<Item = ArchRules>) -> Vec
     program
 }
 
+/// Returns instructions that fail the call `socket` of one architecture for one protocol. All other
+/// calls fall through.
+pub(super) fn without_protocol(arch: u32, socket: u32, protocol: u32) -> Vec<sock_filter> {
+    const PROTOCOL_OFFSET: u32 = ARGUMENT_OFFSET + 2 * 8;
+    vec![
+        statement(LOAD, ARCH_OFFSET),
+        jump_if(IF_EQUAL, arch, 0, 5),
+        statement(LOAD, NUMBER_OFFSET),
+        jump_if(IF_EQUAL, socket, 0, 3),
+        statement(LOAD, PROTOCOL_OFFSET),
+        jump_if(IF_EQUAL, protocol, 0, 1),
+        fail(libc::EPROTONOSUPPORT),
+    ]
+}
+
 impl ArchRules {
     /// Returns the instructions for this architecture. Every path through them ends in a return.
     fn steps(mut self) -> Vec<sock_filter> {

@@ -85,7 +85,7 @@ impl<'a> Setup<'a> {
         let privileges = match &plan.spec.workload {
             Workload::Process => None,
             Workload::Container(container) => {
-                Some(Privileges::for_program(&container.security).map_err(setup_failed)?)
+                Some(Privileges::for_program(container).map_err(setup_failed)?)
             }
         };
         Ok(Self { plan, mark, path, groups, rlimits: rlimits::for_plan(plan)?, privileges })
