@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 mod long;
+mod repairs;
 
 use std::{fs, path::PathBuf};
 

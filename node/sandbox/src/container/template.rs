@@ -14,6 +14,8 @@ pub(crate) struct Template {
     /// The user that its program would have.
     pub(crate) identity: Identity,
     pub(crate) mount_namespace: File,
+    /// Its root directory.
+    pub(crate) root: OwnedFd,
     pub(crate) mounts: Vec<ExternalMount>,
     pub(crate) network: File,
     /// Its `/dev/pts`.
@@ -45,6 +47,7 @@ impl Template {
         Ok(Self {
             identity,
             mount_namespace: File::open(format!("/proc/{pid}/ns/mnt"))?,
+            root: File::open(format!("/proc/{pid}/root"))?.into(),
             mounts: external_mounts(pid, config.root)?,
             network: File::open(format!("/proc/{pid}/ns/net"))?,
             terminals: open_terminals(pid)?,

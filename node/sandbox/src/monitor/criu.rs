@@ -1,8 +1,11 @@
 //! Runs CRIU and the other host programs of a checkpoint, and explains their failures.
 
+pub(super) mod container_view;
+pub(super) mod deleted_files;
 pub(super) mod images;
 pub(super) mod open_files;
 mod protobuf;
+pub(super) mod unix_sockets;
 
 use std::{
     fs::{self, File},
@@ -44,12 +47,16 @@ const HARMLESS: &str = "RLIMIT_NOFILE for self";
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
 /// Parts of CRIU's errors, with the next step.
-const ADVICE: [(&str, &str); 6] = [
+const ADVICE: [(&str, &str); 10] = [
     ("No space left", "free disk space on the node"),
     ("capabilities do not match", "use a node whose CPU has the features of the source's"),
     ("io_uring", "end the process that uses io_uring; for Node.js, set UV_USE_IO_URING=0"),
     ("Can't get rlimit", "give the node's agent the capability SYS_RESOURCE"),
     ("Can't open file", "a file that a process had open is missing: put it back"),
+    ("Unsupported proto 262", "start the program without Multipath TCP"),
+    ("Can't link remap", "end the process, or make it leave or close the deleted path"),
+    ("Can't dump that handle", "end the process, which watches a deleted file with inotify"),
+    ("Unable too cut", "give the Unix socket the name that it was bound to, or close it"),
     ("Unable to find a tty driver", "end the process that has the device open"),
 ];
 

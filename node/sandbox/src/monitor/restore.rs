@@ -19,7 +19,7 @@ use rustix::{process::Pid, thread::move_into_link_name_space};
 use super::{
     child_stdio::{ParentStdio, Replacements, StreamOwner},
     control::Server,
-    criu::{self, images::Destination},
+    criu::{self, container_view::Root, images::Destination},
     environment::Environment,
     pid_one::PidOne,
     processes::{RestoredProcess, SavedProcess},
@@ -119,7 +119,10 @@ impl Restorer<'_> {
             addresses: self.restore.addresses,
             first_host_id: root.users,
         };
-        criu::images::adapt(self.restore.checkpoint.dir(), &destination)?;
+        let images = self.restore.checkpoint.dir();
+        criu::images::adapt(images, &destination)?;
+        // Volumes may have changed since the checkpoint.
+        criu::deleted_files::relocate(images, &Root(&template.root), &self.plan.spec.id.uid)?;
 
         let first_host_id = root.users.unwrap_or(0);
         let mut streams =
@@ -216,7 +219,8 @@ impl Restorer<'_> {
                 && let Some(mount) = mounts.get(index + 1)
             {
                 let users = users.map(PrivateUsers::namespace);
-                Volume { index, mount, users }.restore(&self.restore.checkpoint, server)?;
+                let volume = Volume { index, mount, users };
+                volume.restore(&self.restore.checkpoint, self.groups, server)?;
             }
         }
         Ok(mounts)
@@ -244,6 +248,8 @@ impl Restorer<'_> {
         }
         let mut command = criu::command(&self.restore.criu, "restore", checkpoint);
         command.args(["--restore-detached", "--restore-sibling"]);
+        // The permissions of a file on a volume may have changed, which does not affect an open one.
+        command.arg("--skip-file-rwx-check");
         command.arg("--work-dir").arg(self.dir).arg("--pidfile").arg(self.dir.join(PID_FILE));
         command.arg("--root").arg(DetachedMounts::path(0));
         for index in 0..saved.mounts.len() {

@@ -1,5 +1,8 @@
 //! Saves a frozen container as a checkpoint: CRIU's images, and what only the monitor knows.
 
+#[cfg(target_arch = "x86_64")]
+mod sleeps;
+
 use std::{
     fs::{self, File},
     io::{self, Read},
@@ -20,7 +23,9 @@ use super::{
     control::Server,
     criu::{
         self,
+        container_view::Root,
         open_files::{CURRENT_VERSION, Volumes},
+        unix_sockets::Sockets,
     },
     processes::SavedProcess,
     volume_archives::Volume,
@@ -39,6 +44,8 @@ pub(super) const STATE: &str = "container.json";
 /// The file of a checkpoint with the init's binary. A later release may have another one.
 pub(super) const INIT_BINARY: &str = "init";
 const INIT_BYTES_MAX: u64 = 1 << 20;
+/// The number of files in the root directory among which CRIU searches for those that are watched.
+const TOP_LEVEL_FILES_MAX: usize = 1000;
 /// The descriptor on which the init reports exits.
 const INIT_SOCKET: u32 = 3;
 /// The size limit of a deleted file that a process has open, which CRIU stores in 32 bits.
@@ -147,13 +154,26 @@ impl Source<'_> {
             mounts: external_mounts(self.root, root)?,
             streams,
         };
-        let volumes = self.volumes(root, request.purpose);
+        let volumes = self.volumes(root, request);
+        #[cfg(target_arch = "x86_64")]
+        sleeps::make_restartable(&request.freezer);
         self.dump(request, &saved, server)?;
-        volumes.adapt_open_files(checkpoint.dir())?;
-        criu::images::resolve_controlling_terminals(checkpoint.dir())?;
+        self.adapt_images(checkpoint.dir(), &volumes)?;
         self.save_volumes(request, &saved.mounts, root, server)?;
         files::write_without_sync(checkpoint.dir(), STATE, &saved)?;
         checkpoint.complete()
+    }
+
+    /// Repairs what CRIU has saved but could not restore, or fails.
+    fn adapt_images(&self, dir: &Path, volumes: &Volumes) -> io::Result<()> {
+        let root = File::open(self.proc_path("root"))?.into();
+        let root = Root(&root);
+        let sandbox = &self.plan.spec.id.uid;
+        volumes.adapt_open_files(dir, &root)?;
+        criu::deleted_files::relocate(dir, &root, sandbox)?;
+        Sockets { root: &root, pids: &volumes.pids, shared: &volumes.shared, sandbox }
+            .adapt(dir)?;
+        criu::images::resolve_controlling_terminals(dir)
     }
 
     /// Fails if a process of the container does not descend from its PID 1, because CRIU would leave
@@ -178,14 +198,15 @@ impl Source<'_> {
         )))
     }
 
-    fn volumes(&self, root: &RootFs, purpose: Purpose) -> Volumes {
-        let mut volumes = Volumes { saves_shared_memory: true, ..Volumes::default() };
+    fn volumes(&self, root: &RootFs, request: &SaveRequest) -> Volumes {
+        let pids = request.freezer.members();
+        let mut volumes = Volumes { saves_shared_memory: true, pids, ..Volumes::default() };
         for mount in &root.mounts {
             let source = mount.source.join(&mount.sub_path);
             let version = fs::read_link(source.join(CURRENT_VERSION));
             volumes.versions.extend(version.map(|version| mount.target.join(version)));
             let is_own = mount.is_empty_dir_of(&self.plan.spec.id) || !source.is_dir();
-            if purpose != Purpose::Hibernation && !is_own {
+            if request.purpose != Purpose::Hibernation && !is_own {
                 volumes.shared.push(mount.target.clone());
             }
             volumes.saves_shared_memory &= !mount.target.starts_with("/dev/shm");
@@ -237,18 +258,20 @@ impl Source<'_> {
         command.args(external.iter().map(|resource| format!("--external={resource}")));
         // Overlayfs cannot open a file by its handle, so CRIU must search for what inotify watches.
         command.arg("--force-irmap");
-        for dir in self.top_level_directories()? {
-            command.arg("--irmap-scan-path").arg(dir);
+        for path in self.top_level_paths()? {
+            command.arg("--irmap-scan-path").arg(path);
         }
         // From inside the pod's network, CRIU saves the sockets but not the links and routes.
         let network = File::open(self.proc_path("ns/net"))?;
         criu::run(command, server, move || Ok(move_into_link_name_space(network.as_fd(), None)?))
     }
 
-    fn top_level_directories(&self) -> io::Result<Vec<PathBuf>> {
+    fn top_level_paths(&self) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(self.proc_path("root"))?.flatten();
-        let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let names = directories.map(|entry| entry.file_name());
+        let (directories, files): (Vec<_>, Vec<_>) =
+            entries.partition(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let entries = files.iter().take(TOP_LEVEL_FILES_MAX).chain(&directories);
+        let names = entries.map(fs::DirEntry::file_name);
         let searched = names.filter(|name| !["proc", "sys", "dev"].iter().any(|own| name == own));
         Ok(searched.map(|name| Path::new("/").join(name)).collect())
     }

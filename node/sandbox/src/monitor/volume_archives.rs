@@ -14,7 +14,7 @@ use rustix::{
 };
 
 use super::{control::Server, criu};
-use crate::checkpoint::Checkpoint;
+use crate::{checkpoint::Checkpoint, container};
 
 /// One volume of a container.
 pub(super) struct Volume<'a> {
@@ -31,11 +31,18 @@ impl Volume<'_> {
         let mut tar = tar();
         tar.args(["--create", "--sparse", "--warning=no-file-ignored", "."]);
         tar.stdout(File::create(self.archive(checkpoint))?);
-        self.run(tar, server)
+        self.run(tar, &[], server)
     }
 
     /// Extracts the archive, if the checkpoint has one. No container may use the volume.
-    pub(super) fn restore(&self, checkpoint: &Checkpoint, server: &mut Server) -> io::Result<()> {
+    /// `groups` are the files for joining the container's cgroups: memory counts toward the cgroup
+    /// of the process that writes it.
+    pub(super) fn restore(
+        &self,
+        checkpoint: &Checkpoint,
+        groups: &[File],
+        server: &mut Server,
+    ) -> io::Result<()> {
         let archive = match File::open(self.archive(checkpoint)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             opened => opened?,
@@ -43,17 +50,19 @@ impl Volume<'_> {
         remove_files(format!("/proc/self/fd/{}", self.mount.as_raw_fd()).into())?;
         let mut tar = tar();
         tar.args(["--extract", "--same-owner", "--same-permissions"]).stdin(archive);
-        self.run(tar, server)
+        self.run(tar, groups, server)
     }
 
     fn archive(&self, checkpoint: &Checkpoint) -> PathBuf {
         checkpoint.dir().join(format!("volume-{}.tar", self.index))
     }
 
-    fn run(&self, tar: Command, server: &mut Server) -> io::Result<()> {
+    fn run(&self, tar: Command, groups: &[File], server: &mut Server) -> io::Result<()> {
         let mount = self.mount.try_clone()?;
         let users = self.users.map(File::try_clone).transpose()?;
+        let groups = groups.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>()?;
         criu::run(tar, server, move || {
+            container::join_cgroups(&groups)?;
             fchdir(&mount)?;
             if let Some(users) = &users {
                 move_into_link_name_space(users.as_fd(), None)?;

@@ -6,12 +6,12 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::unix::fs::PermissionsExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use nix::libc;
 
-use super::protobuf::{Message, edit_image};
+use super::protobuf::{Message, edit_first_entry, edit_image};
 
 /// The field of `file_entry` with an IP socket.
 const FILE_SOCKET: u32 = 4;
@@ -25,6 +25,8 @@ const DESTINATION_ADDRESS: u32 = 12;
 const SOCKET_SHUTDOWN: u32 = 19;
 const TCP_CLOSE: u64 = 7;
 const SHUTDOWN_BOTH: u64 = 3;
+/// The field of `tcp_stream_entry` with the length of the send queue's part that was not sent yet.
+const UNSENT_BYTES: u32 = 12;
 /// The fields of `mnt_entry`.
 const MOUNT_FLAGS: u32 = 5;
 const PEER_GROUPS: [u32; 2] = [10, 11];
@@ -60,6 +62,15 @@ pub(in crate::monitor) fn adapt(dir: &Path, destination: &Destination<'_>) -> io
             Ok(())
         })
     })?;
+    // CRIU would send such data at once, and the kernel would reset the connection if the peer is not
+    // restored yet. Data that counts as sent is retransmitted later.
+    for image in images(dir, "tcp-stream-")? {
+        edit_first_entry(&image, |stream| {
+            if stream.number(UNSENT_BYTES) != 0 {
+                stream.set_numbers(UNSENT_BYTES, &[0]);
+            }
+        })?;
+    }
     edit_each(dir, "utsns-", |names| {
         names.set_text(NODE_NAME, destination.hostname.as_bytes());
         Ok(())
@@ -128,14 +139,22 @@ fn edit_each(
     prefix: &str,
     change: impl Fn(&mut Message) -> io::Result<()>,
 ) -> io::Result<()> {
-    for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
+    let edit =
+        |image: &PathBuf| edit_image(image, |entries| entries.iter_mut().try_for_each(&change));
+    images(dir, prefix)?.iter().try_for_each(edit)
+}
+
+fn images(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    let mut images = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
         if name.starts_with(prefix) && name.ends_with(".img") {
-            edit_image(&entry.path(), |entries| entries.iter_mut().try_for_each(&change))?;
+            images.push(entry.path());
         }
     }
-    Ok(())
+    Ok(images)
 }
 
 /// Moves a socket to the pod's new address, and closes its connection unless both ends are in the

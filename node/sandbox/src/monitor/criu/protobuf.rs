@@ -107,12 +107,13 @@ impl Message {
     }
 }
 
-/// Changes the entries of an image. The file is replaced, because it may be a hard link.
-pub(super) fn edit_image(
-    path: &Path,
-    change: impl FnOnce(&mut [Message]) -> io::Result<()>,
-) -> io::Result<()> {
-    let bytes = fs::read(path)?;
+/// Returns the entries of an image.
+pub(super) fn read_image(path: &Path) -> io::Result<Vec<Message>> {
+    Ok(decode_image(&fs::read(path)?)?.1)
+}
+
+/// Returns the header and the entries.
+fn decode_image(bytes: &[u8]) -> io::Result<(&[u8], Vec<Message>)> {
     let (header, mut rest) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(malformed)?;
     let mut entries = Vec::new();
     while let Some((length, after)) = rest.split_first_chunk() {
@@ -120,6 +121,16 @@ pub(super) fn edit_image(
         let entry = rest.split_off(..u32::from_ne_bytes(*length) as usize).ok_or_else(malformed)?;
         entries.push(Message::decode(entry)?);
     }
+    Ok((header, entries))
+}
+
+/// Changes the entries of an image. The file is replaced, because it may be a hard link.
+pub(super) fn edit_image(
+    path: &Path,
+    change: impl FnOnce(&mut [Message]) -> io::Result<()>,
+) -> io::Result<()> {
+    let bytes = fs::read(path)?;
+    let (header, mut entries) = decode_image(&bytes)?;
     let original = entries.clone();
     change(&mut entries)?;
     if entries == original {
@@ -130,8 +141,28 @@ pub(super) fn edit_image(
         edited.extend((entry.len() as u32).to_ne_bytes());
         edited.extend(entry);
     }
+    replace(path, &edited)
+}
+
+/// Changes the only entry of an image in which raw data follows that entry.
+pub(super) fn edit_first_entry(path: &Path, change: impl FnOnce(&mut Message)) -> io::Result<()> {
+    let bytes = fs::read(path)?;
+    let (header, rest) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(malformed)?;
+    let (length, rest) = rest.split_first_chunk().ok_or_else(malformed)?;
+    let length = u32::from_ne_bytes(*length) as usize;
+    let (original, data) = rest.split_at_checked(length).ok_or_else(malformed)?;
+    let mut entry = Message::decode(original)?;
+    change(&mut entry);
+    let entry = entry.encode();
+    if entry == original {
+        return Ok(());
+    }
+    replace(path, &[header, &(entry.len() as u32).to_ne_bytes(), &entry, data].concat())
+}
+
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
-    fs::write(&temporary, edited)?;
+    fs::write(&temporary, bytes)?;
     fs::rename(temporary, path)
 }
 
