@@ -53,7 +53,7 @@ fn a_sleeping_process_in_a_replaced_directory_is_restored_with_its_files_in_memo
             shell(&source, &prepare).await.unwrap();
             // After this, the sleep continues in `restart_syscall`.
             source.suspend().await.unwrap();
-            shell(&source, "true").await.unwrap();
+            bossctl.succeed(&["resume", "sleeper"]).await;
 
             let fork = bossctl.succeed(&["fork", "sleeper", "--memory"]).await;
             source.hibernate(None).await.unwrap();
