@@ -3,7 +3,6 @@
 mod snapshots;
 
 use boss_proto::{
-    features::Feature,
     hibernation,
     intent::{PodPhase, RunState},
     kind::Kind,
@@ -68,8 +67,9 @@ pub fn is_movable(pod: &Pod, node: &Node) -> bool {
         && PodPhase::of(pod) == PodPhase::Running
         && hibernation::run_state(pod) != Some(RunState::Stopped)
         && pod.spec.as_ref().is_some_and(|spec| hibernation::obstacle(spec).is_none())
-        && providers
-            .any(|provider| provider.name == name && Feature::Hibernate.is_offered_by(provider))
+        && providers.any(|provider| {
+            provider.name == name && hibernation::required_feature(pod).is_offered_by(provider)
+        })
 }
 
 fn controller(metadata: &ObjectMeta) -> Option<Kind> {

@@ -35,7 +35,7 @@ use boss_sandbox::{
 use futures_util::future::BoxFuture;
 
 use self::guest::Guest;
-pub use self::provider::{EtcFile, Provider, Resources};
+pub use self::provider::{EtcFile, FrozenContainer, Provider, Resources};
 pub use self::suspend::{Suspend, Suspension};
 use crate::artifacts::{self, Capture};
 
@@ -262,6 +262,21 @@ pub trait Runtime: SandboxStore {
         Box::pin(ready(Err(Error::hibernation_unsupported(self.description().name()))))
     }
 
+    /// Like [`Self::hibernate`], for several sandboxes of a pod: either all are saved, or none.
+    fn hibernate_pod<'a>(&'a self, _ids: &'a [SandboxId]) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(ready(Err(Error::hibernation_unsupported(self.description().name()))))
+    }
+
+    /// Starts the prepared sandboxes that continue those of [`Self::hibernate_pod`], and returns a
+    /// result for each. If the pod's checkpoint is still usable afterwards, no process has run.
+    fn restore_pod<'a>(
+        &'a self,
+        sandboxes: &'a [(SandboxId, Values)],
+    ) -> BoxFuture<'a, Vec<Result<Running, Error>>> {
+        let unsupported = Error::hibernation_unsupported(self.description().name());
+        Box::pin(ready(vec![Err(unsupported); sandboxes.len()]))
+    }
+
     /// Briefly freezes a running sandbox, if the node can.
     fn pause<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, Result<Paused, Error>> {
         Box::pin(ready(Ok(Box::new(()) as Paused)))
@@ -277,8 +292,9 @@ pub trait Runtime: SandboxStore {
         Vec::new()
     }
 
-    /// Moves the exported directories in `from` into a sandbox that never runs. The pod's next
-    /// sandbox takes them over.
+    /// Moves the directories that were exported for a container from `from` into a sandbox that never
+    /// runs. The container's next sandbox takes them over. [`SandboxId::CREATED`] gets those of the
+    /// default container and the checkpoint, and must be imported last.
     fn import<'a>(&'a self, _spec: &'a Spec, _from: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(ready(Err(Error::hibernation_unsupported(self.description().name()))))
     }

@@ -169,6 +169,8 @@ words! {
         Suspend = "suspend",
         /// Pods whose memory is saved to disk and restored, on the same node or on another.
         Hibernate = "hibernate",
+        /// The same for pods with several running containers.
+        HibernateContainers = "hibernate.containers",
         /// Pods that have exited and are started again with their files.
         Restart = "restart",
         /// Containers that keep their files when the restart policy restarts them.

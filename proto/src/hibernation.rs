@@ -3,9 +3,10 @@
 //! a new apply version.
 
 use crate::{
+    features::Feature,
     intent::{PodPhase, RunState, SandboxState, words},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
-    v1::{Pod, PodMove, PodSpec, Resources},
+    v1::{Container, Pod, PodMove, PodSpec, Resources},
 };
 
 /// The annotation in which apply records the last change of `spec.runState` to or from Hibernated,
@@ -240,19 +241,36 @@ fn failed_condition<'p>(pod: &'p Pod, condition_type: &str) -> Option<&'p str> {
 /// Explains why no provider can save the pod's memory, if that follows from its spec.
 #[must_use]
 pub fn obstacle(spec: &PodSpec) -> Option<&'static str> {
-    let resources = spec.containers.iter().flat_map(|container| &container.resources);
+    let resources = running_containers(spec).flat_map(|container| &container.resources);
     let mut lists = resources
         .chain(&spec.resources)
         .flat_map(|resources| resources.requests.iter().chain(&resources.limits));
     if lists.any(|list| !matches!(list.gpu.as_str(), "" | "0")) {
         Some("the state of its GPU cannot be saved")
-    } else if spec.containers.len() > 1 {
-        Some("it has more than one container")
-    } else if spec.init_containers.iter().any(|container| !container.restart_policy.is_empty()) {
-        Some("it has a sidecar")
     } else {
         None
     }
+}
+
+/// Returns whether several containers of the pod run at the same time, not counting debug containers.
+#[must_use]
+pub fn has_several_containers(spec: &PodSpec) -> bool {
+    running_containers(spec).nth(1).is_some()
+}
+
+/// Returns the feature that a provider needs to save or restore the pod's memory.
+#[must_use]
+pub fn required_feature(pod: &Pod) -> Feature {
+    if pod.spec.as_ref().is_some_and(has_several_containers) {
+        Feature::HibernateContainers
+    } else {
+        Feature::Hibernate
+    }
+}
+
+fn running_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    let is_sidecar = |container: &&Container| !container.restart_policy.is_empty();
+    spec.containers.iter().chain(spec.init_containers.iter().filter(is_sidecar))
 }
 
 /// Returns the pod's current or last move.

@@ -2,6 +2,8 @@
 //! with memory.
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
+mod containers;
+
 use std::net::SocketAddr;
 
 use boss_chaos_tests::{
@@ -261,7 +263,5 @@ async fn snapshots_and_forks_continue_the_processes(cluster: &Cluster) {
     let containers = &mut pod.spec.get_or_insert_default().containers;
     containers.push(v1::Container { name: "second".to_owned(), ..containers[0].clone() });
     start(&client, pod).await;
-    for line in ["suspend --hibernate pair", "fork pair --memory", "move pair"] {
-        assert_fails(&bossctl, line, "more than one container").await;
-    }
+    assert_fails(&bossctl, "fork pair --memory", "more than one container").await;
 }

@@ -5,6 +5,8 @@
 //! once the checkpoint and the pod's files are on disk. `complete` is renamed before the processes
 //! run again, so that they are never restored twice.
 
+pub mod pod;
+
 use std::{
     fs::{self, File},
     io,
@@ -16,6 +18,8 @@ use boss_base::files::{create_private_directory, sync_directory};
 use rustix::fs::{Mode, OFlags, openat};
 use serde::{Deserialize, Serialize};
 
+use self::pod::PodSave;
+pub use crate::monitor::vfork::wait_for_children as wait_for_vfork;
 use crate::{cgroup::Freezer, proc_stat};
 
 /// The name of a pod's checkpoint in the pod's directory.
@@ -43,6 +47,16 @@ pub struct SaveRequest {
     pub freezer: Freezer,
     /// Why the container is saved.
     pub purpose: Purpose,
+    /// Set if the container is saved together with others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodSave>,
+}
+
+impl SaveRequest {
+    /// Whether another container saves the volume at this mount point.
+    pub(crate) fn skips_volume(&self, path: &Path) -> bool {
+        self.pod.iter().flat_map(|pod| &pod.skipped_volumes).any(|skipped| skipped == path)
+    }
 }
 
 /// The reason for saving a container.

@@ -12,6 +12,7 @@ mod interpreter;
 mod legacy;
 mod memory;
 mod pid_one;
+mod pod_checkpoint;
 mod processes;
 mod program_file;
 mod programs;
@@ -23,7 +24,7 @@ mod shim;
 mod spawn;
 mod time;
 mod tree;
-mod vfork;
+pub(crate) mod vfork;
 mod volume_archives;
 
 use std::{

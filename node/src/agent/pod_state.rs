@@ -1,13 +1,13 @@
 //! Gives storage snapshots the directories that make up a pod's state, and pauses pods for them.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use boss_base::clock::SystemClock;
 use boss_proto::{ids::Uid, intent::Reason};
-use boss_sandbox::checkpoint;
+use boss_sandbox::{SandboxId, checkpoint};
 
 use super::{VOLUMES_DIR, freezes::Freeze, sandbox::Sandbox, sandbox_index::SandboxIndex};
-use crate::runtime::{Error, Paused};
+use crate::runtime::{Error, Paused, monitored::container_root};
 
 /// The state of one pod.
 pub(crate) struct PodExport {
@@ -15,7 +15,7 @@ pub(crate) struct PodExport {
     pub(crate) roots: Vec<(String, PathBuf)>,
     /// Whether they include the checkpoint of the hibernated pod.
     pub(crate) has_memory: bool,
-    /// The sandbox that has the files.
+    /// The sandbox that has the files of the default container.
     pub(crate) sandbox: Sandbox,
     index: SandboxIndex,
     uid: Uid,
@@ -35,23 +35,33 @@ impl PodExport {
 }
 
 impl SandboxIndex {
-    /// Returns the main container's files, commands and checkpoint, and the pod's volumes on disk.
+    /// Returns the files and commands of the pod's containers, its checkpoint, and its volumes on disk.
     pub(crate) async fn export(&self, uid: &Uid) -> Result<PodExport, Error> {
-        let executions = self.follow(uid).map(|entry| {
-            let entry = entry.borrow();
-            entry.imported.iter().chain(entry.executions("")).cloned().collect::<Vec<_>>()
-        });
+        let entry = self.follow(uid).map(|entry| entry.borrow().clone()).unwrap_or_default();
         let index = self.clone();
         let uid = uid.clone();
         let export = move || {
-            let sandbox = executions.into_iter().flatten().rfind(|sandbox| {
+            let has_files = |sandbox: &&Sandbox| {
                 sandbox
                     .runtime
                     .inspect(&sandbox.id)
                     .is_ok_and(|record| record.writable_layer.is_some())
-            });
-            let sandbox = sandbox.ok_or_else(no_files)?;
+            };
+            let sandboxes = entry.imported.iter().chain(&entry.attempts).filter(has_files);
+            let mut latest: BTreeMap<&str, &Sandbox> =
+                sandboxes.map(|sandbox| (&*sandbox.container, sandbox)).collect();
+            let created = entry.imported.iter().find(|held| held.id.attempt == SandboxId::CREATED);
+            let main = created.map_or(&entry.main, |created| &created.container);
+            let sandbox = latest.remove(main.as_str()).ok_or_else(no_files)?.clone();
             let mut roots = sandbox.runtime.export(&sandbox.id)?;
+            for (container, other) in latest {
+                if entry.ended.contains(container) {
+                    continue;
+                }
+                let own = other.runtime.export(&other.id)?.into_iter();
+                let own = own.filter(|(name, _)| name != checkpoint::DIRECTORY);
+                roots.extend(own.map(|(name, dir)| (container_root(container, &name), dir)));
+            }
             let has_memory = roots.iter().any(|(name, _)| name == checkpoint::DIRECTORY);
             let volumes =
                 sandbox.runtime.description().root.as_ref().map(|root| volumes_dir(root, &uid));

@@ -55,8 +55,8 @@ pub struct PodEntry {
     /// The periods in which the pod was frozen for snapshots.
     pub freezes: Freezes,
     pub(crate) residence: Residence,
-    /// The sandbox that holds the pod's files from another node until its first execution.
-    pub(crate) imported: Option<Sandbox>,
+    /// The sandboxes that hold the pod's files from another node until its first execution.
+    pub(crate) imported: Vec<Sandbox>,
     /// The values to mask in the output of a build step. `None` unless this agent has prepared one.
     pub(crate) build_secrets: Option<Masker>,
 }
@@ -125,7 +125,10 @@ impl SandboxIndex {
     }
 
     pub(crate) fn set_imported(&self, uid: &Uid, sandbox: Sandbox) {
-        self.modify_entry(uid, |entry| entry.imported = Some(sandbox));
+        self.modify_entry(uid, |entry| {
+            entry.imported.retain(|existing| existing.id != sandbox.id);
+            entry.imported.push(sandbox);
+        });
     }
 
     /// Records the secrets of a build step.

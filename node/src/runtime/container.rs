@@ -7,7 +7,9 @@ mod gpus;
 mod host_devices;
 mod host_files;
 mod ownership;
+mod pod_checkpoints;
 mod seccomp;
+mod shared_objects;
 mod trial;
 mod user_ranges;
 
@@ -36,7 +38,7 @@ use futures_util::future::BoxFuture;
 
 use self::{criu::Criu, user_ranges::UserRanges};
 use super::{
-    Error, Provider, Resources,
+    Error, FrozenContainer, Provider, Resources,
     guest::{Guest, NamespaceGuest},
     registry::Options,
 };
@@ -271,7 +273,8 @@ impl Provider for ContainerProvider {
             let criu = checkpoints::require(&self.criu, Reason::CheckpointFailed).await?;
             let checkpoint = Checkpoint::at(dir.join(checkpoint::SNAPSHOT));
             let purpose = Purpose::Snapshot { thaws };
-            let request = SaveRequest { criu, checkpoint: checkpoint.clone(), freezer, purpose };
+            let request =
+                SaveRequest { criu, checkpoint: checkpoint.clone(), freezer, purpose, pod: None };
             checkpoints::save(dir, request).await?;
             checkpoints::store(checkpoint, capture_target).await
         })
@@ -291,7 +294,15 @@ impl Provider for ContainerProvider {
             let freezer = freezer.ok_or_else(|| Error::hibernation_unsupported(NAME))?;
             let checkpoint = Checkpoint::of_pod(dir);
             let purpose = Purpose::Hibernation;
-            checkpoints::save(dir, SaveRequest { criu, checkpoint, freezer, purpose }).await
+            checkpoints::save(dir, SaveRequest { criu, checkpoint, freezer, purpose, pod: None })
+                .await
+        })
+    }
+
+    fn hibernate_pod(&self, containers: Vec<FrozenContainer>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let criu = checkpoints::require(&self.criu, Reason::CheckpointFailed).await?;
+            pod_checkpoints::save(&criu, containers).await
         })
     }
 

@@ -7,6 +7,7 @@ mod hibernation;
 mod orphaned;
 mod orphans;
 pub mod owner;
+mod pod_hibernation;
 mod retained_files;
 mod state;
 mod store;
@@ -36,7 +37,7 @@ use boss_sandbox::{
 };
 use futures_util::future::BoxFuture;
 
-pub(crate) use self::hibernation::move_if_present;
+pub(crate) use self::hibernation::{container_root, is_imported, move_if_present};
 pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, orphans::kill_orphans};
 use super::{
@@ -394,6 +395,17 @@ impl Runtime for Monitored {
 
     fn hibernate<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(self.hibernate_sandbox(id))
+    }
+
+    fn hibernate_pod<'a>(&'a self, ids: &'a [SandboxId]) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.hibernate_sandboxes(ids))
+    }
+
+    fn restore_pod<'a>(
+        &'a self,
+        sandboxes: &'a [(SandboxId, Values)],
+    ) -> BoxFuture<'a, Vec<Result<Running, Error>>> {
+        Box::pin(self.restore_sandboxes(sandboxes))
     }
 
     fn pause<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Paused, Error>> {

@@ -15,6 +15,16 @@ use crate::{
     network::Network,
 };
 
+/// A container that is frozen together with the others of its pod.
+pub struct FrozenContainer {
+    /// The directory of its sandbox.
+    pub dir: PathBuf,
+    /// The plan of its sandbox.
+    pub plan: Plan,
+    /// The cgroup in which it is frozen.
+    pub freezer: Freezer,
+}
+
 /// A back end that runs sandboxes of one class. It turns a spec into a program for a monitor to run; starting, stopping, logs, exit
 /// codes, cgroups and adoption are the same for all providers.
 ///
@@ -105,6 +115,11 @@ pub trait Provider: Send + Sync + 'static {
         _dir: &'a Path,
         _freezer: Option<Freezer>,
     ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::hibernation_unsupported(self.name()))))
+    }
+
+    /// Like [`Provider::hibernate`], for several containers of a pod: either all are saved, or none.
+    fn hibernate_pod(&self, _containers: Vec<FrozenContainer>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(std::future::ready(Err(Error::hibernation_unsupported(self.name()))))
     }
 

@@ -58,16 +58,17 @@ impl AdmissionContext<'_> {
                 && hibernation::run_state(old) != Some(RunState::Stopped)
         });
         let provider = stored.and_then(|stored| self.provider_of(stored));
+        let feature = hibernation::required_feature(pod);
         let (problem, hint) = if is_in_bucket {
             return;
         } else if !is_running {
             ("the pod is not running".to_owned(), "hibernate it once it runs")
         } else if let Some(obstacle) = pod.spec.as_ref().and_then(hibernation::obstacle) {
             (obstacle.to_owned(), "suspend or stop it instead")
-        } else if !provider.is_some_and(|provider| Feature::Hibernate.is_offered_by(provider)) {
+        } else if !provider.is_some_and(|provider| feature.is_offered_by(provider)) {
             let name = provider.map_or("", |provider| &provider.name);
             (
-                format!("provider {name} of the pod's node lacks the feature hibernate"),
+                format!("provider {name} of the pod's node lacks the feature {feature}"),
                 "run bossctl doctor on that node, or suspend the pod instead",
             )
         } else {

@@ -115,6 +115,9 @@ impl AdmissionContext<'_> {
                 "provider {} lacks the feature snapshots.memory (see bossctl doctor on its node)",
                 provider.name
             )),
+            Some(_) if hibernation::has_several_containers(spec) => {
+                Some("it has more than one container, or a sidecar".to_owned())
+            }
             Some(_) => hibernation::obstacle(spec).map(str::to_owned),
         }
     }

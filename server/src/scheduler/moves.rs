@@ -37,7 +37,7 @@ impl Checkpoint {
 
     fn of_hibernation(pod: &Pod) -> Self {
         let provider = pod.status.as_ref().map(|status| status.provider.clone());
-        Self { provider: provider.unwrap_or_default(), feature: Feature::Hibernate }
+        Self { provider: provider.unwrap_or_default(), feature: hibernation::required_feature(pod) }
     }
 
     /// Every provider of virtual machines restores memory, so this concerns containers only.

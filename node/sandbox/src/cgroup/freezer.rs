@@ -70,7 +70,8 @@ impl Freezer {
     }
 
     /// Returns the processes in the cgroup.
-    pub(crate) fn members(&self) -> BTreeSet<u32> {
+    #[must_use]
+    pub fn members(&self) -> BTreeSet<u32> {
         members_below(&self.dir)
     }
 

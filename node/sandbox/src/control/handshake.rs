@@ -32,6 +32,8 @@ pub enum Feature {
     InputFiles,
     /// [`Request::Checkpoint`].
     Checkpoints,
+    /// [`Request::Checkpoint`] for one of several containers.
+    PodCheckpoints,
     /// A feature of a newer release, which an agent can see after a rollback.
     #[serde(other)]
     Unknown,
@@ -39,7 +41,7 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this release.
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Attach,
         Self::Detach,
         Self::Sessions,
@@ -48,6 +50,7 @@ impl Feature {
         Self::Processes,
         Self::InputFiles,
         Self::Checkpoints,
+        Self::PodCheckpoints,
     ];
     /// The features of release 0.2.0, which does not list them. Never add to these.
     const IN_RELEASE_0_2: [Self; 4] =
@@ -63,7 +66,7 @@ impl fmt::Display for Feature {
             Self::ExecOptions => "the options of exec",
             Self::Commands => "commands that outlive their client",
             Self::Processes => "attaching to a process that another API started",
-            Self::Checkpoints => "checkpoints",
+            Self::Checkpoints | Self::PodCheckpoints => "checkpoints",
             Self::InputFiles | Self::Unknown => "this request",
         })
     }

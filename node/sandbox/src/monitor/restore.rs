@@ -112,6 +112,7 @@ impl Restorer<'_> {
         let template = Template::build(config)?;
         // CRIU leaves the processes in its own network namespace, and new commands inherit it.
         move_into_link_name_space(template.network.as_fd(), None)?;
+        super::pod_checkpoint::join_pod(self.dir, self.plan)?;
         self.check(&saved, &template)?;
         let mounts = self.prepare_mounts(&saved, &template, users.as_ref(), server)?;
         let destination = Destination {
@@ -259,6 +260,7 @@ impl Restorer<'_> {
         for (key, descriptor) in &inherited {
             criu::inherit(&mut command, key, descriptor)?;
         }
+        let _script = super::pod_checkpoint::prepare_restore(self.dir, self.plan, &mut command)?;
         let groups = self.groups.iter().map(File::try_clone).collect::<io::Result<Vec<_>>>()?;
         let enter = move || {
             container::join_cgroups(&groups)?;

@@ -287,6 +287,7 @@ impl Source<'_> {
         let is_saved = |mount: &ExternalMount| {
             (mount.is_tmpfs || request.purpose != Purpose::Hibernation)
                 && is_empty_dir(self.plan, mount)
+                && !request.skips_volume(&mount.path)
         };
         let namespace = File::open(self.proc_path("ns/mnt"))?;
         let users = root.users.map(|_| File::open(self.proc_path("ns/user"))).transpose()?;

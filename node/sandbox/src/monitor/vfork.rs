@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const KCMP_VM: libc::c_int = 1;
 
 /// Thaws and freezes the container until none of its processes shares its parent's memory.
-pub(super) fn wait_for_children(freezer: &Freezer, groups: &[Cgroup]) -> io::Result<()> {
+pub fn wait_for_children(freezer: &Freezer, groups: &[Cgroup]) -> io::Result<()> {
     let deadline = time::boottime() + TIMEOUT;
     let mut is_frozen = true;
     while !is_frozen || freezer.members().into_iter().any(shares_memory_with_parent) {

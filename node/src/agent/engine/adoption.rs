@@ -10,14 +10,17 @@ use boss_proto::{
 };
 use boss_sandbox::{SandboxId, files};
 
-use super::{Engine, stopped_files};
+use super::{Engine, hibernation, stopped_files};
 use crate::{
     agent::{
         engine::{container::Container, lifecycle::Phase, pod::Pod},
         probes::Health,
         sandbox::Sandbox,
     },
-    runtime::{self, Record, Runtime, Status, monitored::owner::OwnedSandbox},
+    runtime::{
+        self, Record, Runtime, Status,
+        monitored::{is_imported, owner::OwnedSandbox},
+    },
 };
 
 impl Engine {
@@ -77,8 +80,11 @@ impl Engine {
         runtime: &Arc<dyn Runtime>,
         id: SandboxId,
     ) -> Result<(), runtime::Error> {
+        hibernation::wait_if_saved(&**runtime, &id).await;
+        let only_holds_files = id.attempt == SandboxId::CREATED
+            || runtime.description().dir(&id).is_some_and(|dir| is_imported(&dir));
         let Record { spec, image, is_kept, is_suspended, .. } = runtime.inspect(&id)?;
-        if id.attempt == SandboxId::FILE_SERVER || (id.attempt == SandboxId::CREATED && !is_kept) {
+        if id.attempt == SandboxId::FILE_SERVER || (only_holds_files && !is_kept) {
             return stopped_files::discard(&**runtime, &id).await;
         }
         let Some(spec) = spec else {
@@ -91,7 +97,7 @@ impl Engine {
         let status = runtime.status(&id).await?;
         let uid = id.pod_uid();
         self.deps.index.register(&uid, spec.keeps_files);
-        if id.attempt == SandboxId::CREATED {
+        if only_holds_files {
             let mut pod = Pod::new(uid.clone());
             let container = Container::new(&spec.container);
             let runtime = Arc::clone(runtime);

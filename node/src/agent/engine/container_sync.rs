@@ -44,6 +44,10 @@ impl Engine {
         while let Some(pod) = self.pods.get(uid).filter(|pod| pod.pod_phase.is_none()) {
             match order::next(&pod.order_states(), pod.must_terminate()) {
                 NextStep::Start(indexes) if self.may_start(uid) => {
+                    let indexes = pod.containers_to_begin(indexes);
+                    if indexes.is_empty() {
+                        break;
+                    }
                     indexes.into_iter().for_each(|index| self.step(uid, index, Event::Begin));
                 }
                 NextStep::Wait | NextStep::Start(_) => break,
@@ -83,7 +87,7 @@ impl Engine {
     }
 
     /// Applies an event to one container.
-    fn step(&mut self, uid: &Uid, index: usize, event: Event) {
+    pub(super) fn step(&mut self, uid: &Uid, index: usize, event: Event) {
         let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.pod_phase.is_none()) else {
             return;
         };
@@ -118,7 +122,9 @@ impl Engine {
                 {
                     super::handover::take_commands(&sandbox, desired);
                 }
-                self.sandbox_tasks.start(pod, index);
+                if !pod.is_restored_together() {
+                    self.sandbox_tasks.start(pod, index);
+                }
             }
             Effect::ArmBackoff => self.sandbox_tasks.wait_for_backoff(pod, index),
             Effect::Report => pod.status_changed = true,
@@ -158,7 +164,7 @@ impl Engine {
                 container.pull_progress = None;
                 container.wait_reason = None;
                 container.retries = 0;
-                self.step(uid, index, Event::Prepared);
+                self.start_prepared(uid, index);
             }
             Progress::DependencyMissing(missing) if is_preparing => {
                 self.retry_preparation(uid, index, missing)

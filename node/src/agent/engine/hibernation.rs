@@ -1,6 +1,7 @@
 //! Hibernates a pod when its spec says so, and resumes it. A hibernated pod is a halted one that has
 //! a checkpoint, and its next execution restores that.
 
+mod containers;
 mod import;
 mod status;
 
@@ -18,6 +19,8 @@ use boss_sandbox::{
     files::{self, Exit, ExitKind},
 };
 
+use self::containers::RestoredContainers;
+pub(super) use self::containers::wait_if_saved;
 use super::{
     Engine,
     container::Container,
@@ -48,6 +51,7 @@ pub(crate) struct HibernationState {
     is_known: bool,
     /// Whether the pod had a checkpoint and lost it, which it has yet to report.
     is_memory_lost: bool,
+    restored: RestoredContainers,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -136,8 +140,8 @@ impl Engine {
         match (run_state(desired), pod.hibernation.stage) {
             (Some(RunState::Hibernated), Stage::Awake) if !has_failed => match next_step(pod) {
                 SaveStep::Wait => {}
-                SaveStep::Save(index) => self.save(uid, index),
-                SaveStep::Refuse(cause) => self.fail_save(uid, cause.to_owned()),
+                SaveStep::Save(indexes) => self.save(uid, &indexes),
+                SaveStep::Refuse(cause) => self.fail_save(uid, cause),
             },
             (Some(RunState::Stopped), Stage::Hibernated) if pod.phase() == Phase::Halted => {
                 if let Some(Err(error)) = checkpoint(pod).map(|checkpoint| checkpoint.discard()) {
@@ -152,17 +156,25 @@ impl Engine {
         }
     }
 
-    fn save(&mut self, uid: &Uid, index: usize) {
+    fn save(&mut self, uid: &Uid, indexes: &[usize]) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        let Some(sandbox) = pod.sandbox(index) else { return };
-        pod.containers[index].probe_guard = None;
+        let Some(runtime) = pod.runtime.clone() else { return };
+        let mut ids = Vec::new();
+        for index in indexes {
+            let container = &mut pod.containers[*index];
+            container.probe_guard = None;
+            ids.push(SandboxId::new(uid, container.attempt));
+        }
         pod.hibernation.save_failure = None;
         let reply = self.sandbox_tasks.reply(pod, pod.attempt);
         let lock = serial::enqueue(&pod.serial);
         self.set_stage(uid, Stage::Saving);
         self.sandbox_tasks.spawn("hibernate", async move {
             let _guard = lock.await;
-            let saved = sandbox.runtime.hibernate(&sandbox.id).await;
+            let saved = match &ids[..] {
+                [id] => runtime.hibernate(id).await,
+                ids => runtime.hibernate_pod(ids).await,
+            };
             let event = HibernationEvent::Saved(saved.map_err(|error| error.to_string()));
             reply.report(Progress::Hibernation(event)).await;
         });
@@ -194,22 +206,25 @@ impl Engine {
         self.reconcile_pod(uid);
     }
 
-    /// Goes on with a pod that was not saved. Its container may have exited meanwhile.
+    /// Goes on with a pod that was not saved. Its containers may have exited meanwhile.
     fn continue_unsaved(&mut self, uid: &Uid, message: String) {
         self.set_stage(uid, Stage::Awake);
         self.fail_save(uid, message);
-        let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.pod_phase.is_none()) else {
-            return;
-        };
-        let is_running = |container: &Container| container.phase == Phase::Running;
-        let Some(index) = pod.containers.iter().position(is_running) else { return };
-        let container = &pod.containers[index];
-        match container.last_exit.clone().filter(|_| container.running.is_none()) {
-            Some(exit) => {
-                let message = container.termination_message.clone();
-                self.handle_container(uid, index, Progress::Exited(exit, message));
+        for index in 0..self.pods.get(uid).map_or(0, |pod| pod.containers.len()) {
+            let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.pod_phase.is_none()) else {
+                return;
+            };
+            let container = &pod.containers[index];
+            if container.phase != Phase::Running {
+                continue;
             }
-            None => self.sandbox_tasks.start_probes(pod, index, true),
+            match container.last_exit.clone().filter(|_| container.running.is_none()) {
+                Some(exit) => {
+                    let message = container.termination_message.clone();
+                    self.handle_container(uid, index, Progress::Exited(exit, message));
+                }
+                None => self.sandbox_tasks.start_probes(pod, index, true),
+            }
         }
         self.sync_pod(uid);
     }
@@ -295,10 +310,12 @@ impl Engine {
 
     /// Records the checkpoint of an adopted pod that is halted.
     pub(super) fn adopt_checkpoint(&mut self, uid: &Uid) {
-        let Some(pod) = self.pods.get(uid).filter(|pod| pod.phase() == Phase::Halted) else {
-            return;
-        };
+        let Some(pod) = self.pods.get(uid) else { return };
         let Some(checkpoint) = checkpoint(pod).filter(Checkpoint::is_usable) else { return };
+        // Several containers cannot restore themselves one by one, even if they are prepared.
+        if pod.phase() != Phase::Halted && !checkpoint.has_containers() {
+            return;
+        }
         self.set_stage(uid, Stage::Hibernated);
         // The previous agent died before the checkpoint was on disk. Halting the pod again syncs it.
         if !checkpoint.is_synced()
@@ -312,7 +329,10 @@ impl Engine {
     /// Adjusts a pod that is about to start to its checkpoint, or to the loss of it.
     pub(super) fn prepare_wake(&mut self, uid: &Uid) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
+        pod.attempt = pod.attempt.max(import::last_attempt(&self.deps.index, uid));
+        pod.hibernation.restored = RestoredContainers::default();
         if pod.hibernation.has_checkpoint() {
+            pod.hibernation.restored = RestoredContainers::of(pod);
             // The init containers completed before the checkpoint, perhaps on another node.
             for init in pod.containers.iter_mut().filter(|container| container.role == Role::Init) {
                 init.phase = Phase::Ended;
@@ -351,6 +371,7 @@ impl Engine {
     fn set_stage(&mut self, uid: &Uid, stage: Stage) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         pod.hibernation.stage = stage;
+        pod.hibernation.restored = RestoredContainers::default();
         let residence = match stage {
             Stage::Awake => Residence::InMemory,
             Stage::Saving => Residence::Saving,
@@ -364,9 +385,9 @@ impl Engine {
 
 enum SaveStep {
     Wait,
-    /// Save the container with this index.
-    Save(usize),
-    Refuse(&'static str),
+    /// Save the containers with these indexes.
+    Save(Vec<usize>),
+    Refuse(String),
 }
 
 /// Decides what to do about a pod that should be hibernated and has no checkpoint.
@@ -374,24 +395,33 @@ fn next_step(pod: &Pod) -> SaveStep {
     let is_changing = |container: &Container| {
         container.is_unwatched || container.phase == Phase::Starting || container.health.is_in_hook
     };
-    let mut running =
-        pod.containers.iter().enumerate().filter(|(_, container)| container.running.is_some());
-    match (pod.phase(), running.next(), running.next()) {
-        (Phase::Running, ..) if pod.containers.iter().any(is_changing) => SaveStep::Wait,
-        (Phase::Running, Some((index, container)), None)
-            if container.role == Role::Main && container.stop_reason.is_none() =>
-        {
-            SaveStep::Save(index)
-        }
-        (Phase::Running, Some(_), Some(_)) => SaveStep::Refuse(
-            "several containers are running: end the others, such as debug containers",
-        ),
-        (
-            Phase::Running | Phase::Waiting | Phase::Preparing | Phase::BackingOff | Phase::Halted,
-            ..,
-        ) => SaveStep::Refuse("the main container is not running: wait until it has started"),
-        _ => SaveStep::Wait,
+    match pod.phase() {
+        Phase::Running if pod.containers.iter().any(is_changing) => return SaveStep::Wait,
+        Phase::Running | Phase::Waiting | Phase::Preparing | Phase::BackingOff | Phase::Halted => {}
+        _ => return SaveStep::Wait,
     }
+    let mut saved = Vec::new();
+    for (index, container) in pod.containers.iter().enumerate() {
+        let Container { name, role, running, stop_reason, .. } = container;
+        match role {
+            Role::Ephemeral if running.is_some() => {
+                return SaveStep::Refuse(format!("the debug container {name} is running: end it"));
+            }
+            Role::Init | Role::Ephemeral => {}
+            Role::Main | Role::Sidecar if running.is_some() && stop_reason.is_none() => {
+                saved.push(index);
+            }
+            Role::Main | Role::Sidecar => {
+                return SaveStep::Refuse(format!(
+                    "container {name} is not running: wait until it has started, or suspend the pod instead"
+                ));
+            }
+        }
+    }
+    if saved.is_empty() {
+        return SaveStep::Refuse("the pod is not running: wait until it has started".to_owned());
+    }
+    SaveStep::Save(saved)
 }
 
 /// Returns the generation of the spec that last asked for hibernation, or ended it.

@@ -35,23 +35,27 @@ pub(super) async fn require(criu: &Criu, reason: Reason) -> Result<PathBuf, Erro
 
 /// Has the monitor of the sandbox in `dir` write a checkpoint.
 pub(super) async fn save(dir: &Path, request: SaveRequest) -> Result<(), Error> {
+    request_save(dir, request).await.map(drop).map_err(save_failed)
+}
+
+/// Sends the request to the monitor, and returns the connection once the container is saved.
+pub(super) async fn request_save(dir: &Path, request: SaveRequest) -> io::Result<Connection> {
     let exited = || io::Error::other("the container has exited");
-    let saved = async {
-        let mut connection = Connection::open(dir).await.map_err(|_| exited())?;
-        let greeting = connection.greeting().await?.ok_or_else(exited)?;
-        if !greeting.supports(Feature::Checkpoints, dir).await? {
-            return Err(io::Error::other(
-                "an earlier release has started the container: stop and start the pod first",
-            ));
+    let mut connection = Connection::open(dir).await.map_err(|_| exited())?;
+    let greeting = connection.greeting().await?.ok_or_else(exited)?;
+    let feature =
+        if request.pod.is_some() { Feature::PodCheckpoints } else { Feature::Checkpoints };
+    if !greeting.supports(feature, dir).await? {
+        return Err(io::Error::other(
+            "an earlier release has started the container: stop and start the pod first",
+        ));
+    }
+    connection.send(&Request::Checkpoint(Box::new(request))).await?;
+    loop {
+        if let Report::Command(result) = connection.next().await?.ok_or_else(exited)? {
+            return result.map(|_| connection).map_err(|refusal| io::Error::other(refusal.message));
         }
-        connection.send(&Request::Checkpoint(Box::new(request))).await?;
-        loop {
-            if let Report::Command(result) = connection.next().await?.ok_or_else(exited)? {
-                return result.map(drop).map_err(|refusal| io::Error::other(refusal.message));
-            }
-        }
-    };
-    saved.await.map_err(save_failed)
+    }
 }
 
 /// Moves the files of a checkpoint into a snapshot.
@@ -87,6 +91,7 @@ pub(super) async fn plan_restore(
     let snapshot = resources.image.as_ref().and_then(|image| image.saved.clone());
     let (checkpoint, is_copy) = match snapshot {
         _ if spec.id.attempt == SandboxId::CREATED => return Ok(None),
+        _ if own.is_usable() && own.has_containers() => (own.container(&spec.container), false),
         _ if own.is_usable() => (own, false),
         Some(snapshot) => {
             let copy = Checkpoint::at(dir.join(checkpoint::TEMPORARY));
@@ -118,6 +123,6 @@ fn unpack(snapshot: &SavedState, copy: Checkpoint) -> io::Result<Checkpoint> {
     Ok(copy)
 }
 
-fn save_failed(cause: impl std::fmt::Display) -> Error {
+pub(super) fn save_failed(cause: impl std::fmt::Display) -> Error {
     Error::sandbox(Reason::CheckpointFailed, format!("cannot save the processes: {cause}"))
 }

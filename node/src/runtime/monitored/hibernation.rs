@@ -12,7 +12,7 @@ use boss_sandbox::{
     SandboxId, Spec,
     checkpoint::{self, Checkpoint},
     commands,
-    files::{self, ImageRef},
+    files::{self, ImageRef, Plan},
     logs,
 };
 use serde::{Deserialize, Serialize};
@@ -28,12 +28,19 @@ const LAYER: &str = "layer";
 const ORIGIN: &str = "origin";
 /// The file in [`ORIGIN`].
 const ORIGIN_FILE: &str = "origin.json";
+/// Follows the provider's name in the origin of a checkpoint with several containers. An agent that
+/// would drop the files of all but one then refuses it.
+const SEVERAL_CONTAINERS: &str = "+containers";
+/// The file that marks a sandbox as created by an import.
+const IMPORTED: &str = "imported";
 const WRITEBACK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// What another node must know about exported files.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Origin {
     provider: String,
+    /// The container's name. Release 0.4.0 omits it, and exports only the default container.
+    container: Option<String>,
     /// The image that the writable layer is on top of.
     image: Option<ImageRef>,
     /// The host ID of the container's root, if it has a user namespace.
@@ -82,19 +89,33 @@ impl Monitored {
         let plan =
             self.read_plan(id)?.ok_or_else(|| status_unknown(io::ErrorKind::NotFound.into()))?;
         let first_host_id = plan.root.and_then(|root| root.users);
-        let origin =
-            Origin { provider: self.provider.name().to_owned(), image: plan.image, first_host_id };
-        if !dir.join(ORIGIN).join(ORIGIN_FILE).exists() {
+        let checkpoint = Checkpoint::of_pod(&dir);
+        let is_hibernated = checkpoint.is_usable() && !self.may_run(id)?;
+        let suffix =
+            if is_hibernated && checkpoint.has_containers() { SEVERAL_CONTAINERS } else { "" };
+        let container = plan.spec.container;
+        let origin = Origin {
+            provider: format!("{}{suffix}", self.provider.name()),
+            container: Some(container.clone()),
+            image: plan.image,
+            first_host_id,
+        };
+        let written = files::read::<Origin>(&dir.join(ORIGIN), ORIGIN_FILE).ok().flatten();
+        if written.as_ref() != Some(&origin) {
             fs::create_dir_all(dir.join(ORIGIN)).map_err(create_failed)?;
             files::write(&dir.join(ORIGIN), ORIGIN_FILE, &origin).map_err(create_failed)?;
         }
-        let checkpoint = Checkpoint::of_pod(&dir);
-        let is_hibernated = checkpoint.is_usable() && !self.may_run(id)?;
         // After a failed start, the commands are still in an earlier sandbox.
         let siblings =
             owner::list(&self.settings.root, Some(&id.pod_uid())).map_err(status_unknown)?;
-        let mut commands =
-            siblings.iter().map(|sibling| self.dir(&sibling.id).join(commands::DIRECTORY));
+        let is_same_container = |sibling: &&owner::OwnedSandbox| {
+            let plan = self.read_plan(&sibling.id).ok().flatten();
+            plan.is_none_or(|plan| plan.spec.container == container)
+        };
+        let mut commands = siblings
+            .iter()
+            .filter(is_same_container)
+            .map(|sibling| self.dir(&sibling.id).join(commands::DIRECTORY));
         let roots = [
             (ORIGIN, Some(dir.join(ORIGIN))),
             (LAYER, self.provider.writable_layer(&dir)),
@@ -113,14 +134,30 @@ impl Monitored {
     /// pod's next one. It can be repeated after an interruption.
     pub(super) async fn import_sandbox(&self, spec: &Spec, from: &Path) -> Result<(), Error> {
         let dir = self.owned_dir(&spec.id)?;
-        let origin =
-            files::read::<Origin>(&from.join(ORIGIN), ORIGIN_FILE).map_err(create_failed)?;
-        let Some(origin) = origin.filter(|origin| origin.provider == self.provider.name()) else {
+        let is_default = spec.id.attempt == SandboxId::CREATED;
+        let has_own_roots = from.join(container_root(&spec.container, ORIGIN)).exists();
+        let root = |name: &str| {
+            if has_own_roots {
+                from.join(container_root(&spec.container, name))
+            } else {
+                from.join(name)
+            }
+        };
+        let origin = files::read::<Origin>(&root(ORIGIN), ORIGIN_FILE).map_err(create_failed)?;
+        let exported_container = origin.as_ref().and_then(|origin| origin.container.as_ref());
+        if !is_default && exported_container != Some(&spec.container) {
+            return Ok(());
+        }
+        let is_supported = |origin: &Origin| {
+            origin.provider.trim_end_matches(SEVERAL_CONTAINERS) == self.provider.name()
+        };
+        let Some(origin) = origin.filter(is_supported) else {
             let provider = self.provider.name();
             let message = format!("the snapshot is not of a pod of provider {provider}");
             return Err(Error::sandbox(Reason::RestoreFailed, message));
         };
         owner::create(&dir, self.provider.name()).map_err(create_failed)?;
+        fs::write(dir.join(IMPORTED), b"").map_err(create_failed)?;
         let layer = self
             .provider
             .writable_layer(&dir)
@@ -133,16 +170,26 @@ impl Monitored {
         // An agent removes such a sandbox unless it is marked, so mark it before it gets the files.
         files::write(&dir, files::PLAN, &plan).map_err(create_failed)?;
         retained_files::mark(&dir, None, false).map_err(create_failed)?;
-        let checkpoint = Checkpoint::of_pod(&dir);
-        for (name, to) in [
-            (LAYER, &*layer),
-            (commands::DIRECTORY, &dir.join(commands::DIRECTORY)),
-            (checkpoint::DIRECTORY, checkpoint.dir()),
-        ] {
-            move_if_present(&from.join(name), to).map_err(create_failed)?;
+        for (name, to) in [(LAYER, &layer), (commands::DIRECTORY, &dir.join(commands::DIRECTORY))] {
+            move_if_present(&root(name), to).map_err(create_failed)?;
+        }
+        if is_default {
+            let checkpoint = Checkpoint::of_pod(&dir);
+            move_if_present(&from.join(checkpoint::DIRECTORY), checkpoint.dir())
+                .map_err(create_failed)?;
         }
         self.provider.import_layer(&plan, &layer, origin.first_host_id).await
     }
+}
+
+/// Returns the name of an exported directory of a container other than the default one.
+pub(crate) fn container_root(container: &str, name: &str) -> String {
+    format!("{container}.{name}")
+}
+
+/// Whether the sandbox in `dir` only holds the files of a container from another node.
+pub(crate) fn is_imported(dir: &Path) -> bool {
+    dir.join(IMPORTED).exists()
 }
 
 /// Writes a checkpoint to disk while it is being taken. Syncing it only afterwards would take as long
@@ -173,8 +220,20 @@ pub(super) fn sync_checkpoint(
     if !checkpoint.is_usable() {
         return sync_files();
     }
-    logs::link(dir, checkpoint.dir())?;
-    checkpoint.sync_with(|| sync_files().and_then(|()| fsync::sync_tree(checkpoint.dir())))
+    let sync = |checkpoint: &Checkpoint| {
+        logs::link(dir, checkpoint.dir())?;
+        checkpoint.sync_with(|| sync_files().and_then(|()| fsync::sync_tree(checkpoint.dir())))
+    };
+    if !checkpoint.has_containers() {
+        return sync(&checkpoint);
+    }
+    let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
+    sync(&checkpoint.container(&plan.spec.container))?;
+    let containers = checkpoint.read_pod()?.containers;
+    if containers.iter().all(|container| checkpoint.container(&container.name).is_synced()) {
+        checkpoint.sync_with(|| fsync::sync_tree(checkpoint.dir()))?;
+    }
+    Ok(())
 }
 
 /// Removes the checkpoint that the sandbox in `dir` has restored, in the background: freeing its

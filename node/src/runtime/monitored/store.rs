@@ -48,7 +48,7 @@ impl SandboxStore for Monitored {
         Box::pin(async move {
             let dir = self.owned_dir(id)?;
             let has_exited = self.read_exit(id)?.is_some();
-            // Of a pod's sandboxes, only the one that was saved has the marker.
+            // Of a pod's sandboxes, only those that were saved have the marker.
             let may_be_saved = has_exited && self.is_marked_suspended(id);
             let external = self.provider.external_files(&dir);
             // Syncing the file system may take a long time.

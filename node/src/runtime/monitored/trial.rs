@@ -72,6 +72,8 @@ impl Monitored {
         if self.can_suspend() && self.provider.can_hibernate().await {
             let has_snapshots = report.features.contains(&Feature::Snapshots.to_string());
             report.features.push(Feature::Hibernate.to_string());
+            let is_container = self.provider.class() == SandboxClass::Container;
+            report.features.extend(is_container.then(|| Feature::HibernateContainers.to_string()));
             report.features.extend(has_snapshots.then(|| Feature::MemorySnapshots.to_string()));
         }
         if trial.is_ok()

@@ -9,6 +9,7 @@ use crate::{
     monitor::{
         child_stdio::{SavedStdio, StreamOwner},
         pid_one::PidOne,
+        pod_checkpoint,
         restore::Restored,
         save::{self, SavedStreams, Source},
         time, tree, vfork,
@@ -29,9 +30,11 @@ impl EventLoop<'_> {
 
     /// Saves the frozen container. The monitor serves no other request meanwhile.
     pub(super) fn checkpoint(&mut self, request: &SaveRequest, peer_id: u64) -> io::Result<()> {
-        let saved = self.save(request);
+        let mut saved = self.save(request);
         if saved.is_err() {
             let _ = request.checkpoint.discard();
+        } else if let Some(pod) = &request.pod {
+            saved = pod_checkpoint::wait_for_pod(pod, self.server, peer_id);
         }
         match request.purpose {
             Purpose::Hibernation if saved.is_ok() => {
@@ -79,6 +82,7 @@ impl EventLoop<'_> {
             PidOne::Init(init) => (init.pid(), true),
             PidOne::Unmanaged | PidOne::Shared { .. } => (self.main, false),
         };
+        pod_checkpoint::prepare_save(self.plan, root, request)?;
         let source = Source { plan: self.plan, root, has_init, identity };
         source.save(request, SavedStreams { processes, released }, self.server)
     }

@@ -9,10 +9,11 @@ use super::{HibernationEvent, Stage, checkpoint};
 use crate::{
     agent::{
         VOLUMES_DIR,
-        engine::{Engine, lifecycle::Phase, messages::Progress, serial},
+        engine::{Engine, lifecycle::Phase, messages::Progress, order::Role, pod::Pod, serial},
         intent::{self, Execution, Node},
         pod_state::volumes_dir,
         sandbox::Sandbox,
+        sandbox_index::SandboxIndex,
         storage_snapshots::StorageSnapshots,
     },
     runtime::{
@@ -44,29 +45,26 @@ impl Engine {
         let (Some(desired), Some(pod)) = (self.desired.get(uid), self.pods.get_mut(uid)) else {
             return;
         };
-        let execution = Execution {
-            id: SandboxId::new(uid, SandboxId::CREATED),
-            container: pod.main_container_name(),
-            restarts: 0,
-            failures_before: 0,
-        };
         let node = Node {
             name: self.deps.node.as_str(),
             address: &self.deps.host_ip,
             allocatable: self.deps.allocatable,
         };
-        let planned = self
-            .deps
-            .providers
-            .choose(desired)
-            .and_then(|runtime| Ok((runtime, intent::sandbox(desired, execution, node)?)));
-        let (runtime, spec) = match planned {
+        let plan = |(id, container)| {
+            let execution = Execution { id, container, restarts: 0, failures_before: 0 };
+            intent::sandbox(desired, execution, node)
+        };
+        let planned = self.deps.providers.choose(desired).and_then(|runtime| {
+            let others = other_sandboxes(pod).map(plan).collect::<Result<_, _>>()?;
+            Ok((runtime, plan(default_sandbox(pod))?, others))
+        });
+        let (runtime, spec, others) = match planned {
             Ok(planned) => planned,
             Err(refusal) => return self.finish_import(uid, Err(refusal.message)),
         };
         pod.runtime = Some(Arc::clone(&runtime));
         let snapshots = self.deps.volumes.storage_snapshots().clone();
-        let import = Import { pod: Arc::clone(desired), spec, runtime, snapshots };
+        let import = Import { pod: Arc::clone(desired), spec, others, runtime, snapshots };
         let reply = self.sandbox_tasks.reply(pod, 0);
         let lock = serial::enqueue(&pod.serial);
         // Cancelled when the pod is deleted.
@@ -93,9 +91,13 @@ impl Engine {
         (pod.hibernation.restore_failure, pod.hibernation.failures) = (None, 0);
         let has_memory = checkpoint(pod).is_some_and(|checkpoint| checkpoint.is_usable());
         if let Some(runtime) = pod.runtime.clone() {
-            let id = SandboxId::new(uid, SandboxId::CREATED);
-            let container = pod.main_container_name().to_owned();
-            self.deps.index.set_imported(uid, Sandbox { runtime, id, container });
+            for (id, container) in other_sandboxes(pod).chain([default_sandbox(pod)]) {
+                let runtime = Arc::clone(&runtime);
+                let sandbox = Sandbox { runtime, id, container: container.to_owned() };
+                if sandbox.dir().is_some_and(|dir| dir.exists()) {
+                    self.deps.index.set_imported(uid, sandbox);
+                }
+            }
         }
         self.set_stage(uid, if has_memory { Stage::Hibernated } else { Stage::Awake });
         // A pod that starts at once reports that instead.
@@ -107,11 +109,36 @@ impl Engine {
     }
 }
 
+/// Returns the sandbox that holds the files of the default container, with the container's name.
+fn default_sandbox(pod: &Pod) -> (SandboxId, &str) {
+    (SandboxId::new(&pod.uid, SandboxId::CREATED), pod.main_container_name())
+}
+
+/// Returns the same for the other containers. They take the first attempt numbers, which the pod's
+/// executions then skip.
+fn other_sandboxes(pod: &Pod) -> impl Iterator<Item = (SandboxId, &str)> {
+    let others = pod.containers.iter().filter(|container| {
+        matches!(container.role, Role::Main | Role::Sidecar)
+            && container.name != pod.main_container_name()
+    });
+    others
+        .zip(1..)
+        .map(|(container, attempt)| (SandboxId::new(&pod.uid, attempt), &*container.name))
+}
+
+/// Returns the highest attempt number that an import has used for the pod.
+pub(super) fn last_attempt(index: &SandboxIndex, uid: &Uid) -> u32 {
+    let Some(entry) = index.follow(uid) else { return 0 };
+    entry.borrow().imported.iter().map(|sandbox| sandbox.id.attempt).max().unwrap_or(0)
+}
+
 /// The fetch of one pod.
 struct Import {
     pod: Arc<v1::Pod>,
     /// The sandbox that holds the files until the first execution takes them over.
     spec: Spec,
+    /// The sandboxes that do so for the other containers.
+    others: Vec<Spec>,
     runtime: Arc<dyn Runtime>,
     snapshots: StorageSnapshots,
 }
@@ -133,7 +160,9 @@ impl Import {
 
     /// Moves the contents into place. `dir` exists until that is complete.
     async fn install(&self, dir: PathBuf) -> io::Result<()> {
-        self.runtime.import(&self.spec, &dir).await.map_err(io::Error::other)?;
+        for spec in self.others.iter().chain([&self.spec]) {
+            self.runtime.import(spec, &dir).await.map_err(io::Error::other)?;
+        }
         let root = self.runtime.description().root.as_ref().ok_or(io::ErrorKind::NotFound)?;
         move_if_present(&dir.join(VOLUMES_DIR), &volumes_dir(root, &self.spec.id.pod_uid()))?;
         let checkpoint = Checkpoint::of_pod(&dir);

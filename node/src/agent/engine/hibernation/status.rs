@@ -9,7 +9,7 @@ use boss_proto::{
 
 use super::{Stage, requesting_generation};
 use crate::agent::{
-    engine::{lifecycle::Phase, pod::Pod},
+    engine::{lifecycle::Phase, order::Role, pod::Pod},
     providers::STARTING,
     status::timestamp,
 };
@@ -67,7 +67,7 @@ impl Pod {
             .filter(|message| !message.ends_with(STARTING));
         let restore_failure = restore_failure.or(state.restore_failure.as_ref());
         match stage {
-            Stage::Hibernated => show_hibernated(status),
+            Stage::Hibernated => show_hibernated(self, status),
             Stage::Fetching => {
                 status.sandbox_state = SandboxState::Preparing.to_string();
                 (status.reason, status.message) = (String::new(), FETCHING.to_owned());
@@ -95,7 +95,7 @@ impl Pod {
     }
 }
 
-fn show_hibernated(status: &mut v1::PodStatus) {
+fn show_hibernated(pod: &Pod, status: &mut v1::PodStatus) {
     let reason = SandboxState::Hibernated.to_string();
     status.phase = PodPhase::Running.to_string();
     status.sandbox_state.clone_from(&reason);
@@ -107,7 +107,12 @@ fn show_hibernated(status: &mut v1::PodStatus) {
         condition.reason = if is_ready { reason.clone() } else { String::new() };
         condition.message.clear();
     }
-    for container in &mut status.container_statuses {
+    let sidecars = status.init_container_statuses.iter_mut().filter(|reported| {
+        let mut containers = pod.containers.iter();
+        containers
+            .any(|container| container.role == Role::Sidecar && container.name == reported.name)
+    });
+    for container in sidecars.chain(&mut status.container_statuses) {
         let waiting = Some(v1::ContainerWaiting { reason: reason.clone(), message: String::new() });
         container.state = Some(v1::ContainerState { waiting, ..Default::default() });
         container.last_state = None;

@@ -5,7 +5,6 @@
 
 use boss_base::bugs::{self, Bug};
 use boss_proto::{
-    features::Feature,
     hibernation::{self as state, MOVE_REQUEST, MovePhase},
     ids::NodeName,
     intent::{PodPhase, Reason, RunState, SandboxState},
@@ -160,7 +159,7 @@ pub(super) fn can_hibernate(view: &View, record: &Record) -> bool {
         let status = node(view, summary.node.as_ref()?.as_str())?.status.as_ref()?;
         let providers = &status.runtime_capabilities.as_ref()?.providers;
         let provider = providers.iter().find(|provider| *provider.name == *summary.provider)?;
-        Some(Feature::Hibernate.is_offered_by(provider))
+        Some(state::required_feature(record.pod()?).is_offered_by(provider))
     };
     check() == Some(true)
 }
