@@ -55,21 +55,23 @@ impl Options {
     }
 }
 
-/// Whether a drain tries to move the pod from this node: no workload would replace it, and its
-/// provider can save it.
+/// Whether a drain tries to move the pod from this node: no workload would replace it, and it is
+/// stopped or its provider can save it.
 #[must_use]
 pub fn is_movable(pod: &Pod, node: &Node) -> bool {
     let capabilities = node.status.iter().flat_map(|status| &status.runtime_capabilities);
     let mut providers = capabilities.flat_map(|capabilities| &capabilities.providers);
     let name = pod.status.as_ref().map_or("", |status| &status.provider);
-    boss_proto::pod_restart::workload(pod).is_none()
-        && pod.metadata.iter().all(|metadata| metadata.deletion_timestamp.is_none())
+    let is_stopped = hibernation::run_state(pod) == Some(RunState::Stopped);
+    let can_be_saved = !is_stopped
         && PodPhase::of(pod) == PodPhase::Running
-        && hibernation::run_state(pod) != Some(RunState::Stopped)
         && pod.spec.as_ref().is_some_and(|spec| hibernation::obstacle(spec).is_none())
         && providers.any(|provider| {
             provider.name == name && hibernation::required_feature(pod).is_offered_by(provider)
-        })
+        });
+    boss_proto::pod_restart::workload(pod).is_none()
+        && pod.metadata.iter().all(|metadata| metadata.deletion_timestamp.is_none())
+        && (can_be_saved || (is_stopped && PodPhase::of(pod) == PodPhase::Pending))
 }
 
 fn controller(metadata: &ObjectMeta) -> Option<Kind> {
@@ -107,7 +109,9 @@ fn warning(claim: &PersistentVolumeClaim, nodes: &[String], evicted: &[Pod]) -> 
     Some(format!("the only copy of claim {namespace}/{name} stays on {node}{effect}"))
 }
 
-fn uses_claim(pod: &Pod, claim: &str) -> bool {
+/// Whether the pod mounts the claim with this name in its namespace.
+#[must_use]
+pub fn uses_claim(pod: &Pod, claim: &str) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes);
     let mut claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
     claims.any(|source| source.claim_name == claim)

@@ -7,6 +7,7 @@ pub mod disabled;
 pub mod external;
 pub mod fake;
 pub mod guest;
+pub(crate) mod inodes;
 pub mod monitored;
 mod process;
 mod provider;

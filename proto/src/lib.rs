@@ -17,6 +17,7 @@ pub mod egress;
 pub mod features;
 pub mod hibernation;
 pub mod image;
+pub mod inodes;
 pub mod intent;
 pub mod join_token;
 pub mod kubernetes;

@@ -1,5 +1,8 @@
 """Takes snapshots of a pod."""
 
+import json
+import warnings
+
 from . import _schema
 from ._errors import ApiError
 from ._pod import Pod
@@ -22,6 +25,10 @@ async def take(pod: Pod, name: str, ttl_seconds: int | None, memory: bool) -> No
     if snapshot is None:
         raise ApiError(f"snapshot {name} was deleted before it was ready", "Deleted")
     if snapshot.status.phase == "Ready":
+        files = json.loads(snapshot.status.content.config or "{}").get("inodesInUse")
+        if files:
+            advice = "a program that has such a file open can lose writes, so restart it before it writes again"
+            warnings.warn(f"the restored processes see new inode numbers for {files}: {advice}", stacklevel=1)
         return
     await client._delete("PodSnapshot", name, created.metadata.uid)
     error = ApiError(f"snapshot {name} failed: {snapshot.status.message}", snapshot.status.reason)

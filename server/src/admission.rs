@@ -21,6 +21,7 @@ mod handlers;
 mod ignored;
 pub(crate) mod image_keys;
 mod ingresses;
+mod inodes;
 mod kubernetes;
 mod leases;
 mod lifetime;

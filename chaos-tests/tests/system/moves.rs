@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 mod long;
+mod stopped;
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,

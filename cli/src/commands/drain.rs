@@ -42,7 +42,8 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
     // An explicit --timeout limits the wait too, as it does for delete.
     let timeout = session.timeout_given.unwrap_or(args.wait_timeout).min(args.wait_timeout);
     let deadline = SystemClock.monotonic() + timeout;
-    let unmoved = Box::pin(moves::move_pods(to_move, args, deadline, session)).await?;
+    let moves::Remaining { unmoved, hibernated } =
+        Box::pin(moves::move_pods(to_move, args, deadline, session)).await?;
     to_evict.extend(pods_to_delete(&nodes.join(", "), &unmoved, args)?);
     if !args.move_volumes {
         let claims = Box::pin(session.client.claim_warnings(&nodes, &to_evict));
@@ -55,7 +56,7 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
         return Ok(exit);
     }
     if args.move_volumes {
-        Box::pin(moves::move_claims(&nodes, args, deadline, session)).await?;
+        Box::pin(moves::move_claims(&nodes, &hibernated, args, deadline, session)).await?;
     }
     if !args.cordon.dry_run.is_enabled() {
         replacements.wait(deadline, session).await?;

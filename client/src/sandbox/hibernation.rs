@@ -33,7 +33,8 @@ impl Sandbox {
 
     /// Moves the pod to this node, or to the one that the scheduler chooses, with its processes, files,
     /// claims and commands. Handles, tokens and URLs stay valid, and calls wait during the pause.
-    /// Returns the new pod once it runs.
+    /// Returns the new pod once it runs; a stopped pod stays stopped. A warning names the open files
+    /// whose inode numbers its processes rely on.
     ///
     /// # Errors
     /// If the move fails, the error says why, and the pod continues on its node.

@@ -95,7 +95,9 @@ impl Sandbox {
                 self.client.delete(&key, &DeleteOptions::default()).await?;
                 return Err(memory_unsupported());
             }
-            self.await_snapshot(created, no_wait).await
+            let snapshot = self.await_snapshot(created, no_wait).await?;
+            self.client.warn(boss_proto::inodes::snapshot_warning(&snapshot).as_slice());
+            Ok(snapshot)
         };
         let timeout_message = |waited| {
             format!(

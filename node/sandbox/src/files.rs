@@ -338,3 +338,9 @@ pub fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>
         Err(error) => Err(error),
     }
 }
+
+/// Reads the name of the container that the sandbox in `dir` runs.
+pub fn container_name(dir: &Path) -> io::Result<String> {
+    let plan: Plan = read(dir, PLAN)?.ok_or(io::ErrorKind::NotFound)?;
+    Ok(plan.spec.container)
+}

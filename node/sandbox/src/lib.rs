@@ -25,6 +25,7 @@ pub mod cgroup;
 pub mod container;
 pub mod disk_usage;
 pub mod file_group;
+pub mod inodes;
 pub mod logs;
 pub mod mark;
 pub mod meter;

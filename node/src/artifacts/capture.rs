@@ -38,6 +38,8 @@ pub struct Capture {
     cancelled: CancellationToken,
     /// Set for a build step.
     mount_points: Option<BTreeSet<PathBuf>>,
+    /// The open files whose inode numbers the saved processes rely on.
+    pub(crate) inodes_in_use: Option<String>,
 }
 
 /// The source of a snapshot.
@@ -155,6 +157,9 @@ impl Capture {
         self.store_files(&mut content, &mut blobs)?;
         self.check_limits(&content)?;
         content.config = config_json(&with_container(parent.config, &origin.container))?;
+        if let Some(files) = &self.inodes_in_use {
+            boss_proto::inodes::add_to_content(&mut content, files);
+        }
         content.provider.clone_from(&origin.provider);
         content.provider_version.clone_from(&self.version);
         content.cpu_features.clone_from(&self.cpu_features);
@@ -233,6 +238,7 @@ impl Images {
             cpu_features: Vec::new(),
             cancelled: CancellationToken::new(),
             mount_points: None,
+            inodes_in_use: None,
         })
     }
 

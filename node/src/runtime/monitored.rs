@@ -211,6 +211,7 @@ impl Monitored {
         })?;
         let running = self.await_start(id, &dir).await?;
         retained_files::unmark(&dir);
+        super::inodes::compare(&dir, || self.checkpoint_processes(id)).await;
         hibernation::remove_restored(&dir);
         let elapsed = self.settings.clock.monotonic().saturating_sub(started_at);
         self.start_latency_us
@@ -278,6 +279,8 @@ impl Monitored {
                 Error::sandbox(Reason::CheckpointFailed, message)
             })?;
             let thaws = !self.is_marked_suspended(id);
+            let files = super::inodes::find(self.checkpoint_processes(id)).await;
+            capture_target.inodes_in_use = boss_sandbox::inodes::describe(&files);
             self.provider.capture_memory(&dir, freezer, thaws, capture_target).await?;
         }
         self.provider.capture(&plan, &dir, capture_target).await

@@ -167,6 +167,7 @@ impl Change {
         handler(&mut object)?.finalize(&request);
         context.warn_about_ignored_fields(old, &object);
         context.warn_about_selector_overlap(&object);
+        context.warn_about_inodes(old, &object);
         kubernetes::prune_preserved(old, &mut object);
         context.set_managed_fields(request.stored, &mut object, request.manager)?;
         context.check_supported_values(&object)?;

@@ -119,7 +119,10 @@ impl Sandboxes for SandboxesService {
         let hibernate = request.get_ref();
         let call =
             self.begin(&request, hibernate.sandbox.as_ref(), hibernate.request_id.as_ref()).await?;
-        Ok(Response::new(Box::pin(call.hibernate(hibernate)).await?))
+        Ok(with_inode_warning(
+            Box::pin(call.hibernate(hibernate)).await?,
+            hibernation::warning_after_hibernation,
+        ))
     }
 
     async fn wake(
@@ -128,7 +131,7 @@ impl Sandboxes for SandboxesService {
     ) -> Result<Response<v1::SandboxResponse>, Status> {
         let wake = request.get_ref();
         let call = self.begin(&request, wake.sandbox.as_ref(), wake.request_id.as_ref()).await?;
-        Ok(Response::new(Box::pin(call.wake(wake)).await?))
+        Ok(with_inode_warning(Box::pin(call.wake(wake)).await?, hibernation::warning_after_wake))
     }
 
     async fn r#move(
@@ -138,7 +141,10 @@ impl Sandboxes for SandboxesService {
         let message = request.get_ref();
         let call =
             self.begin(&request, message.sandbox.as_ref(), message.request_id.as_ref()).await?;
-        Ok(Response::new(Box::pin(call.move_pod(message)).await?))
+        Ok(with_inode_warning(
+            Box::pin(call.move_pod(message)).await?,
+            hibernation::warning_after_move,
+        ))
     }
 
     async fn update_network(
@@ -242,6 +248,14 @@ impl SandboxCall<'_> {
             error = self.service.reads.lost_contact() => Err(error.into()),
         }
     }
+}
+
+fn with_inode_warning(
+    response: v1::SandboxResponse,
+    warning: fn(&v1::Pod) -> Option<String>,
+) -> Response<v1::SandboxResponse> {
+    let warning = response.pod.as_ref().and_then(warning);
+    with_warnings(response, warning.as_slice())
 }
 
 pub(super) fn new_request_id(view: &View) -> RequestId {

@@ -89,7 +89,8 @@ fn best_target(
     let constraints = InterPodConstraints::for_pod(cluster, record, spec);
     let evaluator = Evaluator {
         claims: cluster.claims.as_unbound(record),
-        checkpoint: Some(Checkpoint::of_hibernation(pod)),
+        checkpoint: (hibernation::run_state(pod) != Some(RunState::Stopped))
+            .then(|| Checkpoint::of_hibernation(pod)),
         ..Evaluator::new(cluster, record, spec, &constraints)
     };
     let mut best = None;

@@ -1,5 +1,7 @@
 //! Tests moves and hibernation while servers, nodes and the bucket fail.
 
+mod inodes;
+
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     bucket::Bucket,

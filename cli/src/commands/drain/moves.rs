@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::{Query, drain::is_movable};
+use boss_client::{
+    Query,
+    drain::{is_movable, uses_claim},
+};
 use boss_proto::{
+    inodes,
     key::Key,
     kind::Kind,
     object::Resource,
@@ -35,44 +39,82 @@ pub(super) async fn partition(
     pods.into_iter().partition(|pod| node.is_some_and(|node| is_movable(pod, node)))
 }
 
+/// The pods that a drain could not move.
+#[derive(Default)]
+pub(super) struct Remaining {
+    /// Those whose move has failed. They may be evicted.
+    pub(super) unmoved: Vec<Pod>,
+    /// Those that rely on inode numbers. They stay hibernated, and are never evicted.
+    pub(super) hibernated: Vec<Pod>,
+}
+
+enum Outcome {
+    Moved,
+    Hibernated,
+    Failed,
+}
+
 /// Moves the pods, and returns those that stay. `deadline` is on the monotonic clock.
 pub(super) async fn move_pods(
     pods: Vec<Pod>,
     args: &args::Drain,
     deadline: Duration,
     session: &Session,
-) -> Result<Vec<Pod>, Failure> {
-    let move_pod = |pod: Pod| async move {
-        let name = key_of(&pod).name;
-        if args.cordon.dry_run.is_enabled() {
-            terminal::print(&format!("pods/{name} moved{}\n", args.cordon.dry_run.suffix()));
-            return None;
+) -> Result<Remaining, Failure> {
+    let moves = stream::iter(pods)
+        .map(|pod| async move { (Box::pin(move_pod(&pod, args, session)).await, pod) })
+        .buffer_unordered(CONCURRENT_MOVES_MAX)
+        .collect::<Vec<_>>();
+    let mut remaining = Remaining::default();
+    for (outcome, pod) in before(deadline, "moving sandboxes", moves).await? {
+        match outcome {
+            Outcome::Moved => {}
+            Outcome::Hibernated => remaining.hibernated.push(pod),
+            Outcome::Failed => remaining.unmoved.push(pod),
         }
-        match session.sandbox_of(&pod).move_to(None).await {
-            Ok(moved) => {
-                terminal::print(&format!(
-                    "pods/{name} moved to {}\n",
-                    moved.spec.unwrap_or_default().node_name
-                ));
-                None
-            }
-            Err(error) => {
-                terminal::note(&output::clean(&format!(
-                    "warning: cannot move {}: {error}",
-                    key_of(&pod)
-                )));
-                Some(pod)
-            }
-        }
-    };
-    let moves =
-        stream::iter(pods).map(move_pod).buffer_unordered(CONCURRENT_MOVES_MAX).collect::<Vec<_>>();
-    Ok(before(deadline, "moving sandboxes", moves).await?.into_iter().flatten().collect())
+    }
+    Ok(remaining)
 }
 
-/// Moves the claims that are still on the nodes.
+async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
+    let key = key_of(pod);
+    let name = &key.name;
+    let stays = |problem: &dyn std::fmt::Display| {
+        let node = pod.spec.as_ref().map_or("", |spec| &spec.node_name);
+        terminal::print(&format!(
+            "pods/{name} hibernated on {node}{}\n",
+            args.cordon.dry_run.suffix()
+        ));
+        terminal::note(&output::clean(&format!("warning: {key} stays on {node}: {problem}")));
+        Outcome::Hibernated
+    };
+    if let Some(problem) = inodes::obstacle(pod) {
+        return stays(&problem);
+    }
+    if args.cordon.dry_run.is_enabled() {
+        terminal::print(&format!("pods/{name} moved{}\n", args.cordon.dry_run.suffix()));
+        return Outcome::Moved;
+    }
+    let sandbox = session.sandbox_of(pod).field_manager(inodes::DRAIN_FIELD_MANAGER);
+    match sandbox.move_to(None).await {
+        Ok(moved) => {
+            let node = moved.spec.unwrap_or_default().node_name;
+            terminal::print(&format!("pods/{name} moved to {node}\n"));
+            Outcome::Moved
+        }
+        // The pod's state would not tell: a use may have woken it already.
+        Err(error) if error.to_string().contains(inodes::IN_USE) => stays(&error),
+        Err(error) => {
+            terminal::note(&output::clean(&format!("warning: cannot move {key}: {error}")));
+            Outcome::Failed
+        }
+    }
+}
+
+/// Moves the claims that are still on the nodes, except those of the `hibernated` pods.
 pub(super) async fn move_claims(
     nodes: &[String],
+    hibernated: &[Pod],
     args: &args::Drain,
     deadline: Duration,
     session: &Session,
@@ -84,6 +126,12 @@ pub(super) async fn move_claims(
         claims.filter(|claim| claim.status.iter().any(|status| nodes.contains(&status.node_name)))
     {
         let metadata = claim.metadata.clone().unwrap_or_default();
+        let is_user = |pod: &Pod| {
+            key_of(pod).namespace == metadata.namespace && uses_claim(pod, &metadata.name)
+        };
+        if hibernated.iter().any(is_user) {
+            continue;
+        }
         let subject = format!("persistentvolumeclaims/{}", metadata.name);
         if args.cordon.dry_run.is_enabled() {
             terminal::print(&format!("{subject} moved{}\n", args.cordon.dry_run.suffix()));

@@ -260,7 +260,12 @@ fn mount_root(config: ContainerConfig<'_>, is_real_root: bool) -> io::Result<()>
     }
     let is_privileged = container.security.privileged;
     let flags = if is_privileged { MountFlags::empty() } else { MountFlags::NODEV };
-    mount_overlay(root, UpperLayer::Writable, flags, is_real_root)
+    let mount = || mount_overlay(root, UpperLayer::Writable, flags, is_real_root);
+    if config.is_restored {
+        super::root_device::mount_with_earlier_number(root, mount)
+    } else {
+        mount()
+    }
 }
 
 /// The use of the container's writable layer in an overlay.

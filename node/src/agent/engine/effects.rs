@@ -133,6 +133,8 @@ impl Engine {
         status.files_reset_at = status::timestamp(local.files_reset_at_us);
         local.suspension.apply_to_status(&mut status);
         local.apply_hibernation_to_status(desired, &mut status, now_ms);
+        local.apply_inodes_to_status(desired, &mut status, now_ms);
+        local.apply_stopped_move_to_status(desired, &mut status);
         super::remote::override_status(local, &mut status);
         self.deps.reporter.submit(uid.clone(), desired.clone(), status);
     }

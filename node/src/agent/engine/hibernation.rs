@@ -3,7 +3,9 @@
 
 mod containers;
 mod import;
+mod inodes;
 mod status;
+mod stopped;
 
 use std::time::Duration;
 
@@ -138,6 +140,10 @@ impl Engine {
         let has_failed =
             pod.hibernation.save_failure.as_ref().is_some_and(|(failed, _)| *failed == request);
         match (run_state(desired), pod.hibernation.stage) {
+            _ if pod.is_stopped_for_move(desired) => {
+                (pod.hibernation.is_known, pod.hibernation.is_memory_lost) = (true, false);
+                self.report(uid);
+            }
             (Some(RunState::Hibernated), Stage::Awake) if !has_failed => match next_step(pod) {
                 SaveStep::Wait => {}
                 SaveStep::Save(indexes) => self.save(uid, &indexes),
@@ -147,11 +153,18 @@ impl Engine {
                 if let Some(Err(error)) = checkpoint(pod).map(|checkpoint| checkpoint.discard()) {
                     tracing::warn!(pod = %uid, %error, "cannot remove the checkpoint");
                 }
+                inodes::release_root_device(pod);
                 pod.hibernation = HibernationState { is_known: true, ..Default::default() };
                 self.set_stage(uid, Stage::Awake);
                 self.report(uid);
             }
-            (Some(RunState::Stopped), _) => pod.hibernation.is_memory_lost = false,
+            (Some(RunState::Stopped), _) => {
+                pod.hibernation.is_memory_lost = false;
+                // The move of the stopped pod has failed.
+                if hibernation::has_state(desired, SandboxState::Hibernated) {
+                    self.report(uid);
+                }
+            }
             _ => {}
         }
     }
@@ -169,8 +182,14 @@ impl Engine {
         let reply = self.sandbox_tasks.reply(pod, pod.attempt);
         let lock = serial::enqueue(&pod.serial);
         self.set_stage(uid, Stage::Saving);
+        let desired = self.desired.get(uid).cloned();
         self.sandbox_tasks.spawn("hibernate", async move {
             let _guard = lock.await;
+            if let Err(refusal) = inodes::check_idle(desired.as_deref(), &*runtime, &ids).await {
+                return reply
+                    .report(Progress::Hibernation(HibernationEvent::Saved(Err(refusal))))
+                    .await;
+            }
             let saved = match &ids[..] {
                 [id] => runtime.hibernate(id).await,
                 ids => runtime.hibernate_pod(ids).await,
@@ -290,6 +309,8 @@ impl Engine {
 
     /// Ends the suspended VMs without resuming them, so that they survive the node's shutdown.
     pub(super) async fn hibernate_suspended_vms(&self) {
+        // A mount would prevent the removal of the state directory.
+        self.pods.values().for_each(inodes::release_root_device);
         let is_saved =
             |pod: &&Pod| pod.is_running() && checkpoint(pod).is_some_and(|saved| saved.is_usable());
         for pod in self.pods.values().filter(is_saved) {
@@ -359,6 +380,9 @@ impl Engine {
             if !is_resumed {
                 self.report_lost_memory(uid);
             }
+        }
+        if is_resumed {
+            self.warn_of_changed_inodes(uid, index);
         }
         is_resumed
     }

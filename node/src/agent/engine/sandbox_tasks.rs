@@ -560,6 +560,8 @@ async fn remove_pod_directory(providers: &Providers, pod: &Uid) -> Result<(), ru
     let Some(dir) = root.map(|root| root.join(pod.as_str())).filter(|dir| dir.exists()) else {
         return Ok(());
     };
+    let removed = boss_sandbox::container::RootDevice::remove_all(&dir);
+    removed.map_err(|error| runtime::Error::sandbox(Reason::RemoveFailed, error.to_string()))?;
     for leftover in [checkpoint::DIRECTORY, IMPORT_DIR].map(|name| dir.join(name)) {
         if leftover.exists() {
             tokio::fs::remove_dir_all(leftover).await.map_err(|error| {

@@ -16,13 +16,15 @@ const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";
 const READY: &str = "Ready";
 /// The conditions that the agent owns. All others belong to the servers.
-const AGENT_CONDITIONS: [&str; 6] = [
+const AGENT_CONDITIONS: [&str; 8] = [
     INITIALIZED,
     CONTAINERS_READY,
     READY,
     DEFAULT_USER_CONDITION,
     HIBERNATED_CONDITION,
     RESUMED_CONDITION,
+    boss_proto::inodes::IN_USE,
+    boss_proto::inodes::CHANGED,
 ];
 
 /// The reason and message of a false condition.

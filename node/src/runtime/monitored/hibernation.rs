@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{Monitored, create_failed, owner, retained_files, status_unknown};
 use crate::{
     fsync,
-    runtime::{Error, Suspension},
+    runtime::{Error, Runtime, Suspension, inodes},
 };
 
 /// The directories of an exported sandbox besides its commands and its checkpoint.
@@ -76,10 +76,13 @@ impl Monitored {
             Suspension::Freezer => Some(self.freeze_in_place(id).await?),
             Suspension::Custom(_) | Suspension::Unsupported => None,
         };
+        let reservation = inodes::record(dir, self.checkpoint_processes(id)).await;
+        let reservation = reservation.map_err(create_failed)?;
         tokio::select! {
             saved = self.provider.hibernate(dir, freezer) => saved?,
             never = write_back_continuously(Checkpoint::of_pod(dir)) => match never {},
         }
+        reservation.keep();
         self.request_stop(id, Duration::ZERO).await
     }
 
@@ -222,13 +225,13 @@ pub(super) fn sync_checkpoint(
     }
     let sync = |checkpoint: &Checkpoint| {
         logs::link(dir, checkpoint.dir())?;
+        inodes::link(dir, checkpoint)?;
         checkpoint.sync_with(|| sync_files().and_then(|()| fsync::sync_tree(checkpoint.dir())))
     };
     if !checkpoint.has_containers() {
         return sync(&checkpoint);
     }
-    let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
-    sync(&checkpoint.container(&plan.spec.container))?;
+    sync(&checkpoint.container(&files::container_name(dir)?))?;
     let containers = checkpoint.read_pod()?.containers;
     if containers.iter().all(|container| checkpoint.container(&container.name).is_synced()) {
         checkpoint.sync_with(|| fsync::sync_tree(checkpoint.dir()))?;

@@ -13,8 +13,8 @@ use boss_sandbox::{
 };
 use futures_util::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
 
-use super::{Monitored, status_unknown};
-use crate::runtime::{Error, FrozenContainer};
+use super::{Monitored, create_failed, status_unknown};
+use crate::runtime::{Error, FrozenContainer, Runtime, inodes};
 
 const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -45,7 +45,15 @@ impl Monitored {
             locks.push(self.suspensions.lock(id).await);
         }
         let frozen = join_all(ids.iter().map(|id| self.freeze_for_save(id))).await;
-        self.provider.hibernate_pod(frozen.into_iter().collect::<Result<_, _>>()?).await
+        let frozen: Vec<FrozenContainer> = frozen.into_iter().collect::<Result<_, _>>()?;
+        let mut reservations = Vec::new();
+        for (id, container) in ids.iter().zip(&frozen) {
+            let reservation = inodes::record(&container.dir, self.checkpoint_processes(id)).await;
+            reservations.push(reservation.map_err(create_failed)?);
+        }
+        self.provider.hibernate_pod(frozen).await?;
+        reservations.into_iter().for_each(inodes::Reservation::keep);
+        Ok(())
     }
 
     async fn freeze_for_save(&self, id: &SandboxId) -> Result<FrozenContainer, Error> {

@@ -3,6 +3,7 @@
 
 use boss_proto::{
     hibernation::{self, Availability, FAILURE, Location, MOVE_REQUEST, MovePhase},
+    inodes::{self, AUTOMATIC, DRAIN_FIELD_MANAGER},
     intent::{PodPhase, RunState},
     lifetime,
     v1::{self, Pod, SandboxResponse},
@@ -30,7 +31,7 @@ impl SandboxCall<'_> {
         })
         .await?;
         let mut patch = json!({
-            "metadata": { "annotations": { FAILURE: null } },
+            "metadata": { "annotations": { FAILURE: null, AUTOMATIC: null } },
             "spec": { "runState": RunState::Hibernated.as_str() },
         });
         if !request.location.is_empty() {
@@ -94,7 +95,10 @@ impl SandboxCall<'_> {
             ));
         }
         let digest = Digest::of(&[self.identity.uid.as_bytes(), &self.request_id.nonce]);
-        let id = format!("{:032x}", u128::from_le_bytes(digest.to_bytes()));
+        // The leader recognizes the move of a drain by its id.
+        let prefix =
+            if request.field_manager == DRAIN_FIELD_MANAGER { DRAIN_FIELD_MANAGER } else { "" };
+        let id = format!("{prefix}{:032x}", u128::from_le_bytes(digest.to_bytes()));
         let previous = self.previous_effect(&self.view())?;
         match previous {
             Some(effect) if effect.key() == self.key => {}
@@ -172,6 +176,34 @@ impl SandboxCall<'_> {
             Error::Precondition(format!("{pending} after {seconds} s: see the pod's events"))
         })
     }
+}
+
+/// Returns the warning about inode numbers for a pod that has been hibernated.
+pub(super) fn warning_after_hibernation(pod: &Pod) -> Option<String> {
+    if hibernation::is_in_bucket(pod) {
+        return warning_after_move(pod);
+    }
+    let files = inodes::condition(pod, inodes::IN_USE)?;
+    (files.reason == inodes::ON_TMPFS).then(|| inodes::warning(&files.message))
+}
+
+/// Returns the warning about inode numbers for a pod that has left its node. If an agent of release
+/// 0.4.0 has saved the pod, only its restore finds the files.
+pub(super) fn warning_after_move(pod: &Pod) -> Option<String> {
+    let message = hibernation::last_move(pod).map(|progress| progress.message.clone());
+    message.filter(|message| !message.is_empty()).or_else(|| changed_inodes(pod))
+}
+
+/// Returns the warning about inode numbers for a pod that has woken. An agent of release 0.4.0
+/// reports none, but the move that has brought the pod to it may have one.
+pub(super) fn warning_after_wake(pod: &Pod) -> Option<String> {
+    let is_first_wake = pod.status.iter().all(|status| status.attempt <= 1)
+        && hibernation::last_move(pod).is_some_and(|progress| progress.reason.is_empty());
+    if is_first_wake { warning_after_move(pod) } else { changed_inodes(pod) }
+}
+
+fn changed_inodes(pod: &Pod) -> Option<String> {
+    inodes::condition(pod, inodes::CHANGED).map(|files| inodes::warning(&files.message))
 }
 
 fn check_reachable(pod: &Pod) -> Result<(), Error> {

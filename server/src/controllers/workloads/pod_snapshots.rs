@@ -16,6 +16,7 @@ use std::{
 use boss_base::clock::Clock;
 use boss_proto::{
     features::Feature,
+    inodes,
     kind::Kind,
     lifetime,
     object::Resource,
@@ -266,7 +267,12 @@ impl PodSnapshots {
     }
 
     fn record_warning(&self, record: &Record, status: &PodSnapshotStatus) {
+        let stored = PodSnapshot::from_object(&record.object);
+        let is_new = stored.is_some_and(|stored| Phase::of(stored) == Phase::Pending);
+        let inode_warning =
+            status.content.as_ref().filter(|_| is_new).and_then(inodes::content_warning);
         let reason = match status.phase.parse() {
+            _ if inode_warning.is_some() => inodes::IN_USE,
             Ok(Phase::Failed) => "SnapshotFailed",
             Ok(Phase::Lost) => "SnapshotLost",
             _ if status.reason.starts_with("Bucket") => "UploadFailed",
@@ -274,7 +280,7 @@ impl PodSnapshots {
             _ => return,
         };
         let involved_object = reference(record);
-        let message = status.message.clone();
+        let message = inode_warning.unwrap_or_else(|| status.message.clone());
         self.events.record(NewEvent {
             involved_object,
             source: Self::NAME,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use boss_proto::{
     claims,
     hibernation::{self, Location},
-    intent::{PodPhase, SandboxState},
+    intent::{PodPhase, RunState, SandboxState},
     key::Key,
     kind::Kind,
     lifetime,
@@ -16,6 +16,8 @@ use boss_proto::{
     v1::{ObjectMeta, Pod, PodMove, StorageSnapshot, StorageSnapshotSpec},
 };
 use boss_raft::state::{Digest, Record, View};
+
+use super::plan::is_stopped;
 
 /// The annotation that names the pod for which the controller has created a snapshot.
 const FOR_POD: &str = "boss.dev/for-pod";
@@ -108,7 +110,7 @@ impl Copies {
         });
         Self {
             snapshots: std::iter::once(of_pod).chain(of_claims).map(snapshot).collect(),
-            has_memory: generation.is_some(),
+            has_memory: generation.is_some() && progress.run_state != RunState::Stopped.as_str(),
         }
     }
 
@@ -199,8 +201,13 @@ pub(super) fn has_own_copy(pod: &Pod) -> bool {
     let states = [SandboxState::Running, SandboxState::Suspended, SandboxState::Hibernated];
     let has_exited =
         PodPhase::of(pod).is_terminal() && hibernation::has_state(pod, SandboxState::Exited);
+    let has_moved_stopped = is_stopped(pod)
+        && hibernation::last_move(pod)
+            .is_some_and(|progress| progress.run_state == RunState::Stopped.as_str());
     is_reported
-        && (has_exited || states.into_iter().any(|state| hibernation::has_state(pod, state)))
+        && (has_exited
+            || has_moved_stopped
+            || states.into_iter().any(|state| hibernation::has_state(pod, state)))
 }
 
 /// Whether one of the controller's snapshots is kept.

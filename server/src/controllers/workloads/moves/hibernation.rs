@@ -3,6 +3,7 @@
 
 use boss_proto::{
     hibernation::{self, FAILURE, Location, MovePhase},
+    inodes::{self, Cause},
     intent::{PodPhase, Reason, RunState},
     key::Key,
     kind::Kind,
@@ -61,7 +62,14 @@ pub(super) fn next_step(
         "Hibernating",
         "the pod is idle: any command, file operation or proxied request wakes it".to_owned(),
     );
-    Some(Step::Update(Box::new(with_run_state(pod, RunState::Hibernated)), Some(note)))
+    Some(Step::Update(Box::new(hibernated_for(pod, Cause::Idle)), Some(note)))
+}
+
+/// Returns the pod, hibernated without a request by its owner.
+pub(super) fn hibernated_for(pod: &Pod, cause: Cause) -> Pod {
+    let mut pod = with_run_state(pod, RunState::Hibernated);
+    inodes::mark_automatic(&mut pod, cause);
+    pod
 }
 
 /// Returns the pod in the run state that it had before its node failed to hibernate it.
@@ -85,6 +93,9 @@ fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
             &format!("it belongs to {} {}: use the location Node", owner.kind, owner.name),
         );
     }
+    if let Some(problem) = inodes::automatic_cause(pod).and(inodes::obstacle(pod)) {
+        return report_upload_failure(pod, &problem);
+    }
     let progress = PodMove {
         id: copies::upload_id(pod),
         phase: MovePhase::Succeeded.to_string(),
@@ -105,10 +116,12 @@ fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
                 Some(Err(problem)) => return report_upload_failure(pod, &problem).or(Some(retry)),
                 None => {}
             }
-            let note = Note::normal(
-                "StoredInBucket",
-                format!("the pod has left node {}, and wakes on any node", progress.source_node),
-            );
+            let message =
+                format!("the pod has left node {}, and wakes on any node", progress.source_node);
+            let note = match plan::inode_warning(pod) {
+                Some(warning) => Note::warning("StoredInBucket", format!("{message}; {warning}")),
+                None => Note::normal("StoredInBucket", message),
+            };
             plan::replace(pod, &copies, progress, Some(note))
         }
     })
@@ -194,5 +207,5 @@ pub(in crate::controllers::workloads) fn hibernate_victim(
         && !hibernation::frees_resources(pod);
     let has_failed = hibernation::annotation(pod, FAILURE).is_some();
     (is_allowed && is_running && !has_failed && is_supported(view, record))
-        .then(|| Write::update(record, with_run_state(pod, RunState::Hibernated)))
+        .then(|| Write::update(record, hibernated_for(pod, Cause::Eviction)))
 }

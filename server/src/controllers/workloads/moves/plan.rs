@@ -7,6 +7,7 @@ use boss_base::bugs::{self, Bug};
 use boss_proto::{
     hibernation::{self as state, MOVE_REQUEST, MovePhase},
     ids::NodeName,
+    inodes::{self, Cause},
     intent::{PodPhase, Reason, RunState, SandboxState},
     key::Key,
     kind::Kind,
@@ -28,6 +29,8 @@ use crate::{
 
 /// The longest id of a move that an annotation may request.
 const ID_BYTES_MAX: usize = 64;
+/// The provider that can move the files of a stopped pod even if it has no checkpoints.
+const CONTAINER_PROVIDER: &str = "container";
 
 /// What the controller does next for a pod.
 pub(super) enum Step {
@@ -76,6 +79,9 @@ pub(super) fn next_step(
     let Some((progress, phase)) = state::active_move(pod) else {
         return start(pod).or_else(|| hibernation::next_step(view, record, idle_since_ms, now_ms));
     };
+    if let Some(step) = keep_inodes(pod, progress, phase) {
+        return Some(step);
+    }
     let step = match phase {
         MovePhase::Pending => match obstacle(view, record, progress) {
             Some(problem) => Some(fail(pod, "CannotMove", problem)),
@@ -87,6 +93,36 @@ pub(super) fn next_step(
         MovePhase::Succeeded | MovePhase::Failed => return None,
     };
     Some(step.unwrap_or(Step::Wait(now_ms + RETRY_MS)))
+}
+
+/// Ends an automatic move of a pod that relies on inode numbers. Only its checkpoint shows that for
+/// certain, so the pod is hibernated by now, and it stays so.
+fn keep_inodes(pod: &Pod, progress: &PodMove, phase: MovePhase) -> Option<Step> {
+    let is_wake = !progress.paused && progress.run_state == RunState::Running.as_str();
+    let is_returning = !progress.reason.is_empty();
+    if phase == MovePhase::Restoring || is_returning || !(is_wake || is_drain(progress)) {
+        return None;
+    }
+    let problem = inodes::obstacle(pod)?;
+    let mut pod = pod.clone();
+    pod.status.as_mut()?.last_move.as_mut()?.paused = false;
+    Some(fail(&pod, inodes::IN_USE, problem))
+}
+
+fn is_drain(progress: &PodMove) -> bool {
+    progress.id.starts_with(inodes::DRAIN_FIELD_MANAGER)
+}
+
+/// Returns the warning for a hibernated pod that leaves its node.
+pub(super) fn inode_warning(pod: &Pod) -> Option<String> {
+    inodes::condition(pod, inodes::IN_USE).map(|files| inodes::warning(&files.message))
+}
+
+/// Whether the pod's node has reported it as stopped.
+pub(super) fn is_stopped(pod: &Pod) -> bool {
+    state::run_state(pod) == Some(RunState::Stopped)
+        && PodPhase::of(pod) == PodPhase::Pending
+        && pod.status.iter().any(|status| status.reason == RunState::Stopped.as_str())
 }
 
 /// Turns a request into a move.
@@ -120,16 +156,27 @@ fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> 
     if let Some(problem) = unready_node(view, progress) {
         return Some(problem);
     }
-    if PodPhase::of(pod) != PodPhase::Running || state::run_state(pod) == Some(RunState::Stopped) {
-        return Some("it is not running: start it first".to_owned());
+    let is_running =
+        PodPhase::of(pod) == PodPhase::Running && state::run_state(pod) != Some(RunState::Stopped);
+    if PodPhase::of(pod).is_terminal() {
+        return Some("it has exited: start it first, or take a snapshot of its files".to_owned());
+    }
+    if !is_running && !is_stopped(pod) {
+        return Some("it is starting or stopping: wait until it runs or has stopped".to_owned());
     }
     if progress.target_node == spec.node_name {
         return Some(format!("it is on node {} already: choose another one", spec.node_name));
     }
-    if let Some(obstacle) = state::obstacle(spec) {
+    let obstacle = if is_running {
+        state::obstacle(spec)
+    } else {
+        (spec.containers.len() > 1).then_some("it has more than one container")
+    };
+    if let Some(obstacle) = obstacle {
         return Some(format!("{obstacle}: recreate it on the other node"));
     }
-    if !can_hibernate(view, record) {
+    let is_container = record.pod_summary().is_some_and(|pod| &*pod.provider == CONTAINER_PROVIDER);
+    if !can_hibernate(view, record) && (is_running || !is_container) {
         return Some(format!(
             "its provider lacks the feature hibernate: run bossctl doctor on node {}",
             spec.node_name
@@ -212,7 +259,11 @@ fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> 
         Progress::Ready => {
             progress.run_state = state::run_state(pod)?.to_string();
             progress.paused = true;
-            let pod = with_run_state(pod, RunState::Hibernated);
+            let pod = if is_drain(&progress) {
+                hibernation::hibernated_for(pod, Cause::Eviction)
+            } else {
+                with_run_state(pod, RunState::Hibernated)
+            };
             Some(enter(pod, progress, MovePhase::Transferring, None))
         }
     }
@@ -229,6 +280,11 @@ fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Op
         ));
     }
     if let Some(message) = state::checkpoint_failure(pod) {
+        if progress.run_state == RunState::Stopped.as_str() {
+            let node = &progress.source_node;
+            let problem = format!("the agent of node {node} cannot move a stopped pod: upgrade it");
+            return Some(fail(pod, "CannotMove", problem));
+        }
         let pod = hibernation::reverted(pod, message);
         return Some(fail(&pod, Reason::CheckpointFailed.as_str(), message.to_owned()));
     }
@@ -240,7 +296,8 @@ fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Op
                 paused: false,
                 ..progress.clone()
             };
-            return Some(replace(pod, &copies, progress, None));
+            let note = inode_warning(pod).map(|warning| Note::warning(inodes::IN_USE, warning));
+            return Some(replace(pod, &copies, progress, note));
         }
         Some(Progress::Failed(problem)) => return Some(fail(pod, "TransferFailed", problem)),
         Some(Progress::Missing(snapshots)) => Some(Step::Create(snapshots)),
@@ -250,7 +307,15 @@ fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Op
 }
 
 /// Replaces the pod with one that starts from the copies.
-pub(super) fn replace(pod: &Pod, copies: &Copies, progress: PodMove, note: Option<Note>) -> Step {
+pub(super) fn replace(
+    pod: &Pod,
+    copies: &Copies,
+    mut progress: PodMove,
+    note: Option<Note>,
+) -> Step {
+    if progress.reason.is_empty() {
+        progress.message = inode_warning(pod).unwrap_or_default();
+    }
     let run_state = progress.run_state.clone();
     let status = PodStatus {
         sandbox_uid: lifetime::sandbox_uid(pod).to_owned(),
@@ -318,8 +383,9 @@ fn finish(pod: &Pod, progress: &PodMove) -> Option<Step> {
         );
         return Some(enter(pod.clone(), progress.clone(), MovePhase::Succeeded, Some(note)));
     }
-    let has_ended =
-        PodPhase::of(pod).is_terminal() || state::run_state(pod) == Some(RunState::Stopped);
+    let was_stopped = state::run_state(pod) == Some(RunState::Stopped)
+        && progress.run_state != RunState::Stopped.as_str();
+    let has_ended = PodPhase::of(pod).is_terminal() || was_stopped;
     has_ended.then(|| {
         let message = format!(
             "the pod was stopped or ended before node {target_node} restored it: see its events"
