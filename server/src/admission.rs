@@ -55,6 +55,7 @@ mod snapshots;
 mod storage;
 mod storage_snapshots;
 pub(crate) mod subresources;
+mod successors;
 pub(crate) mod token_secrets;
 mod txn;
 pub(crate) mod unimplemented;

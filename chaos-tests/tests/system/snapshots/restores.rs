@@ -138,3 +138,23 @@ async fn a_start_failure_is_reported_until_it_is_resolved(cluster: &Cluster) {
         |pod: &v1::Pod| pod.status.clone().filter(|status| status.scheduled_at.is_some());
     assert_eq!(sandbox.watch_until(&blocked, if_bound).await.unwrap().start_failure, "");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_or_reset_whose_pod_is_denied_is_refused_and_changes_nothing() {
+    if !requirements::is_root() {
+        return;
+    }
+    let cluster = containers::cluster(Spec::default()).await;
+    let bossctl = Bossctl::of(&cluster);
+    let sandbox = start(&cluster.client(1), sleeper("box", shell_image::NAME, "node-1")).await;
+    sandbox.snapshot("saved", SnapshotOptions::default()).await.unwrap();
+    let policy = "kind: AdmissionPolicy\nmetadata: {name: closed}\nspec:\n  \
+                  match: {kinds: [Pod], operations: [create]}\n  \
+                  validations: [{expression: 'false', message: no new pods}]";
+    apply(&bossctl, &[policy]).await;
+    let before = sandbox.pod().await.unwrap().spec;
+    for line in ["snapshot restore box saved", "reset box"] {
+        crate::hibernation::assert_fails(&bossctl, line, "no new pods").await;
+        assert_eq!(sandbox.pod().await.unwrap().spec, before, "{line}");
+    }
+}

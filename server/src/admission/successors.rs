@@ -1,0 +1,43 @@
+//! Admits the successor of a pod together with the reset or the restore that requests it. Otherwise
+//! the leader would retry a denied successor, and replace the pod whenever the denial ends.
+
+use boss_proto::{
+    object::Resource,
+    v1::{CreateRequest, Object, Pod},
+};
+
+use super::{AdmissionContext, Refusal, Write, admit};
+use crate::{
+    auth::Identity,
+    derived_pod::{self, Derivation},
+};
+
+/// The controller that creates the successor.
+const CONTROLLER: &str = "lifetimes";
+
+impl AdmissionContext<'_> {
+    /// Fails if the update requests a successor that admission refuses.
+    pub(super) fn check_successor(
+        &self,
+        old: Option<&Object>,
+        object: &Object,
+    ) -> Result<(), Refusal> {
+        let (Some(old), Some(pod)) = (old.and_then(Pod::from_object), Pod::from_object(object))
+        else {
+            return Ok(());
+        };
+        if !is_reset(pod) || is_reset(old) || self.notes.borrow().skips_webhooks {
+            return Ok(());
+        }
+        let mut successor = derived_pod::derive(pod, Derivation::Successor);
+        derived_pod::renew_expiry(successor.spec.get_or_insert_default());
+        let request =
+            CreateRequest { object: Some(successor.into()), dry_run: true, ..Default::default() };
+        let identity = Identity::for_controller(CONTROLLER);
+        admit(self.view, &identity, Write::Create(request), self.inputs).map(drop)
+    }
+}
+
+fn is_reset(pod: &Pod) -> bool {
+    pod.spec.iter().flat_map(|spec| &spec.recovery).any(|recovery| recovery.reset)
+}
