@@ -4,6 +4,7 @@
 mod blobs;
 pub mod build;
 mod capture;
+mod copies;
 mod decompress;
 mod digest;
 mod documents;
@@ -61,7 +62,7 @@ pub use self::{
 pub(crate) use self::{
     capture::Origin,
     digest::compute as snapshot_digest,
-    transfer::{Incoming, Peers, check_architecture},
+    transfer::{Incoming, Peers, check_architecture, host_architecture},
 };
 use self::{
     digest::Hashing,

@@ -2,6 +2,7 @@
 //! status.
 
 pub mod config;
+mod cpu;
 pub mod identity;
 pub mod state_dir;
 

@@ -35,6 +35,7 @@ mod raw_netlink;
 mod reconciler;
 mod request;
 pub(crate) mod resolv_conf;
+mod resolved;
 mod rules;
 mod service_links;
 mod services;
@@ -71,6 +72,7 @@ pub use health::{Problem, Problems, write_conditions};
 pub use host::{MTUS, uplink_address};
 pub use peers::Peers;
 pub use request::{NetworkRequest, Policy};
+pub(crate) use resolved::{RESOLVED_FILE, ResolvedName};
 pub use warnings::Warning;
 
 /// How long a stopping pod waits for the servers to remove it from its services, allowing for a

@@ -1,6 +1,8 @@
 //! Pod snapshot conventions shared by servers, agents and clients: image names, phases and sizes.
 //! Pure: no I/O.
 
+pub mod requirements;
+
 use crate::{
     intent::words,
     quantity::Bytes,

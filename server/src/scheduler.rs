@@ -16,6 +16,7 @@ pub(crate) mod pulls;
 pub mod queue;
 mod rankings;
 mod remedies;
+pub(crate) mod restore;
 mod score;
 pub mod state;
 
@@ -292,11 +293,10 @@ impl<'a> Evaluator<'a> {
                 fits = Err(vec![Rejected::Feature { feature, field }]);
             }
         }
-        if let (Ok(providers), Some(checkpoint)) = (&mut fits, &self.checkpoint) {
-            providers.retain(|provider| checkpoint.can_be_restored_by(provider));
-            if providers.is_empty() {
-                fits = Err(vec![checkpoint.rejection()]);
-            }
+        if let (Ok(providers), Some(checkpoint)) = (&mut fits, &self.checkpoint)
+            && let Err(rejected) = checkpoint.retain_able(providers)
+        {
+            fits = Err(vec![rejected]);
         }
         let files = files::check(&self.claims, self.spec, node, &used);
         let inter_pod = self.constraints.check(node);

@@ -7,6 +7,7 @@ mod forks;
 mod long;
 mod restores;
 mod retention;
+mod wakes;
 
 use std::{fs, path::PathBuf, process::Command};
 

@@ -85,6 +85,10 @@ pub struct Spec {
     /// The names of the variables whose values are supplied at the start and never written to disk.
     #[serde(default, rename = "given")]
     pub start_time_variables: Vec<String>,
+    /// The names of the start-time variables whose source was deleted while the sandbox was
+    /// hibernated. Their values are taken from the restored main process.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saved_variables: Vec<String>,
     /// The working directory, or `None` for the provider's default.
     pub working_dir: Option<String>,
     /// Limits of getrlimit(2).
@@ -164,6 +168,7 @@ impl Spec {
             args: Vec::new(),
             env: Vec::new(),
             start_time_variables: Vec::new(),
+            saved_variables: Vec::new(),
             working_dir: None,
             rlimits: Vec::new(),
             stop_signal: String::new(),

@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+/// The `PATH` used unless the image or the pod sets one.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// Builds a container's environment. Each variable in `declared` can refer to earlier ones. The
 /// `start_values` can be referenced everywhere and take precedence.
 #[must_use]

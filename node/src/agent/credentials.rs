@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::{
     config_error::ConfigError,
-    objects::{self, FetchedObjects},
+    objects::{self, FetchedObjects, Start},
 };
 use crate::network::{Networks, proxy::ca};
 
@@ -96,8 +96,14 @@ impl Credentials {
         Ok(())
     }
 
-    /// Gives a container its placeholders and the CA certificate. Fails if a value is missing.
-    pub(crate) fn add_to_spec(&self, pod: &v1::Pod, spec: &mut Spec) -> Result<(), ConfigError> {
+    /// Gives a container its placeholders and the CA certificate. A new one needs all values,
+    /// while one that wakes gets 503 for those that are missing, as if it had kept running.
+    pub(crate) fn add_to_spec(
+        &self,
+        pod: &v1::Pod,
+        spec: &mut Spec,
+        start: Start,
+    ) -> Result<(), ConfigError> {
         let Some(pod_spec) = pod.spec.as_ref().filter(|spec| credentials::needs_proxy(spec)) else {
             return Ok(());
         };
@@ -105,6 +111,7 @@ impl Credentials {
         let login_problem = config.upstream.and_then(|upstream| upstream.problem);
         if let Some(problem) =
             config.rules.iter().find_map(|rule| rule.problem.clone()).or(login_problem)
+            && start == Start::New
         {
             return Err(ConfigError::Proxy(problem));
         }

@@ -244,6 +244,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
         generation: metadata.generation,
         env: environment(FieldContext { metadata: &metadata, spec, container, node }, &workload)?,
         start_time_variables: Vec::new(),
+        saved_variables: Vec::new(),
         id,
         namespace: metadata.namespace,
         name: metadata.name,

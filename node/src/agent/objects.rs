@@ -20,6 +20,16 @@ pub(crate) type Content = BTreeMap<String, Bytes>;
 /// The fetched objects; `None` for one that does not exist.
 pub(crate) type FetchedObjects = BTreeMap<Key, Option<Content>>;
 
+/// How a container starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// Its program is started, and waits for all of its inputs.
+    New,
+    /// Its saved processes continue. Like a running container, it does without the sources of its
+    /// variables, its credentials and its service account.
+    Wake,
+}
+
 /// A reference to a Secret or ConfigMap, or to one of its keys.
 pub(crate) struct Reference<'a> {
     pub(crate) kind: Kind,

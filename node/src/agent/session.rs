@@ -209,7 +209,8 @@ impl<'a> OpenSession<'a> {
                 fetcher: super::snapshots::Fetcher::new(
                     sessions.client.clone(),
                     sessions.images.clone(),
-                ),
+                )
+                .with_networks(sessions.network.as_ref().map(|network| network.networks.clone())),
                 index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),

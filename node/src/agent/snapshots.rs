@@ -9,6 +9,8 @@ use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Session};
 use boss_proto::{
     ids::ServerId,
+    image::copy_name,
+    snapshots,
     v1::{self, blobs_client::BlobsClient},
 };
 use futures_util::{StreamExt, future::BoxFuture, stream};
@@ -16,8 +18,12 @@ use tokio::sync::OnceCell;
 use tokio_util::io::StreamReader;
 use tonic::transport::Channel;
 
-use crate::artifacts::{
-    Credentials, Error, ImageGuard, Images, Incoming, Peers, Reference, check_architecture,
+use crate::{
+    artifacts::{
+        Credentials, Digest, Error, ImageGuard, Images, Incoming, Peers, Reference,
+        check_architecture,
+    },
+    network::Networks,
 };
 
 /// How often the node checks for snapshots that are no longer in use.
@@ -37,13 +43,21 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Fetcher {
     client: Client,
     images: Images,
+    /// Provides the addresses that the source of a snapshot has resolved.
+    networks: Option<Networks>,
 }
 
 impl Fetcher {
     /// Creates a fetcher. `client` must have the node's certificate.
     #[must_use]
     pub fn new(client: Client, images: Images) -> Self {
-        Self { client, images }
+        Self { client, images, networks: None }
+    }
+
+    /// Makes snapshots with memory include the addresses that their source has resolved.
+    #[must_use]
+    pub(super) fn with_networks(self, networks: Option<Networks>) -> Self {
+        Self { networks, ..self }
     }
 
     /// Spawns the task that removes deleted snapshots. Must be called after the adopted sandboxes
@@ -94,9 +108,32 @@ impl Fetcher {
     ) -> Result<ImageGuard, Error> {
         if let Some(content) = &source.resolved.content {
             check_architecture(content)?;
-            self.images.check_base(content, credentials).await?;
+            if let Err(error) = self.images.check_base(content, credentials).await {
+                // The servers confirm a fork or a rollback, whose source has run on that image.
+                let v1::ResolveImageRequest { namespace, image } = &source.request;
+                self.resolve(namespace, &copy_name(image)).await.map_err(|_| error)?;
+            }
         }
         self.images.fetch_snapshot(&source.resolved, source).await
+    }
+
+    /// Fetches the image that a sandbox from another node has run on, without a registry.
+    pub(super) async fn fetch_pinned(
+        &self,
+        namespace: &str,
+        name: &str,
+        digest: &Digest,
+    ) -> Result<ImageGuard, Error> {
+        if snapshots::name_of(name).is_none() {
+            let name = name.parse::<Reference>()?.at(digest.clone());
+            let source = self.resolve(namespace, &copy_name(&name)).await?;
+            return self.images.fetch_copy(&name, &source.resolved, &source).await;
+        }
+        let source = self.resolve(namespace, name).await?;
+        if source.resolved.content.iter().all(|content| content.digest != digest.as_str()) {
+            return Err(Error::NotFound(name.to_owned()));
+        }
+        self.images.fetch_snapshot(&source.resolved, &source).await
     }
 
     /// Fetches an image that was imported on another node.

@@ -36,7 +36,7 @@ use crate::{
         config_error::ConfigError,
         identity::service_accounts::Accounts,
         intent::{Node, containers, find_container},
-        objects::{self, FetchedObjects},
+        objects::{self, FetchedObjects, Start},
         storage_snapshots::StorageSnapshots,
         volumes::claims::NodeClaims,
     },
@@ -157,10 +157,11 @@ impl PodVolumes {
         &self,
         pod: &v1::Pod,
         fetched: &FetchedObjects,
+        start: Start,
     ) -> Result<Contents, ConfigError> {
         let mut tokens = Vec::new();
         for projection in pod.spec.iter().flat_map(references::tokens) {
-            let token = self.0.tokens.get(pod, projection).await?;
+            let token = self.0.tokens.get_for(start, pod, projection).await?;
             tokens.push((projection.clone(), token));
         }
         let Settings { node, host_ip, .. } = &self.0.settings;
@@ -173,7 +174,7 @@ impl PodVolumes {
         let sources = contents::Sources { pod, node, fetched, tokens: &tokens, claims: &claims };
         let mut contents = contents::resolve_all(&sources)?;
         if automounts_token(pod) {
-            contents.push((ACCOUNT_VOLUME.to_owned(), self.account(pod).await?));
+            contents.push((ACCOUNT_VOLUME.to_owned(), self.account(pod, start).await?));
         }
         if shares_memory(pod) {
             let bytes_max = Some(SHARED_MEMORY_BYTES);
@@ -368,7 +369,7 @@ impl PodVolumes {
         let mut contents =
             contents::files(&contents::Sources { pod, node, fetched, tokens: &tokens, claims });
         if automounts_token(pod)
-            && let Ok(account) = self.account(pod).await
+            && let Ok(account) = self.account(pod, Start::New).await
         {
             contents.push((ACCOUNT_VOLUME.to_owned(), account));
         }
@@ -395,8 +396,9 @@ impl PodVolumes {
     }
 
     /// Builds the contents of the service account volume.
-    async fn account(&self, pod: &v1::Pod) -> Result<Content, ConfigError> {
-        let token = self.0.tokens.get(pod, &ServiceAccountTokenProjection::default()).await?;
+    async fn account(&self, pod: &v1::Pod, start: Start) -> Result<Content, ConfigError> {
+        let token =
+            self.0.tokens.get_for(start, pod, &ServiceAccountTokenProjection::default()).await?;
         let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
         let files = self.0.settings.accounts.files(namespace, &token).await?;
         // World-readable, since the image may run as any user. Only this pod sees the files.

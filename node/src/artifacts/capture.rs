@@ -1,6 +1,8 @@
 //! Takes a snapshot: the state that a provider saves of a sandbox, on top of the sandbox's image.
 //! The provider only copies; digests are computed afterwards, when the sandbox is running again.
 
+mod variables;
+
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -51,6 +53,8 @@ pub(crate) struct Origin {
     pub(crate) image: Digest,
     /// The container, whose command and variables override the image's.
     pub(crate) container: v1::Container,
+    /// The names of the variables that the container got from Secrets and ConfigMaps.
+    pub(crate) start_time_variables: Vec<String>,
 }
 
 impl Capture {
@@ -60,6 +64,11 @@ impl Capture {
         let path = self.store.staging_path();
         self.files.push((name.to_owned(), path.clone()));
         path
+    }
+
+    /// Whether the provider has saved files beside the layer, which hold the sandbox's memory.
+    pub(crate) fn has_memory(&self) -> bool {
+        !self.files.is_empty()
     }
 
     /// Includes a file that is already in the store: a blob, or a file of the snapshot that the
@@ -156,7 +165,7 @@ impl Capture {
         }
         self.store_files(&mut content, &mut blobs)?;
         self.check_limits(&content)?;
-        content.config = config_json(&with_container(parent.config, &origin.container))?;
+        content.config = config_json(&with_container(parent.config, origin))?;
         if let Some(files) = &self.inodes_in_use {
             boss_proto::inodes::add_to_content(&mut content, files);
         }
@@ -284,24 +293,14 @@ pub(super) fn config_json(config: &ImageConfig) -> Result<String, Error> {
 /// Applies a container's settings to an image configuration, as `docker commit` does. A command
 /// that overrides the entrypoint becomes the default arguments, so that
 /// `run --from NAME -- COMMAND` overrides it in turn.
-fn with_container(mut config: ImageConfig, container: &v1::Container) -> ImageConfig {
-    // A pod writes `$$` for `$`; an image's values are not expanded.
-    let literal = |text: &String| text.replace("$$", "$");
-    if !container.command.is_empty() {
-        config.entrypoint.clear();
-    }
-    if !container.command.is_empty() || !container.args.is_empty() {
-        config.command = container.command.iter().chain(&container.args).map(literal).collect();
-    }
+fn with_container(mut config: ImageConfig, origin: &Origin) -> ImageConfig {
+    let container = &origin.container;
+    variables::apply(&mut config, container, &origin.start_time_variables);
     if !container.working_dir.is_empty() {
         config.working_dir.clone_from(&container.working_dir);
     }
     if let Some(context) = &container.security_context {
         config.user = effective_user(&config.user, context);
-    }
-    for variable in container.env.iter().filter(|variable| variable.value_from.is_none()) {
-        config.env.retain(|(name, _)| *name != variable.name);
-        config.env.push((variable.name.clone(), literal(&variable.value)));
     }
     config
 }

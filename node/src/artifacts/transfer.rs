@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use boss_proto::{snapshots, v1};
+use boss_proto::{image::COPY_PREFIX, snapshots, v1};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::{io::SyncIoBridge, sync::CancellationToken};
@@ -56,9 +56,12 @@ impl OutgoingBlob {
 }
 
 impl Images {
-    /// Describes the contents of an imported image.
-    pub(crate) async fn describe(&self, name: &Reference) -> Result<v1::ImageContent, Error> {
-        let (record, guard) = self.find_imported(name)?;
+    /// Describes the contents of an imported image, or of any image if a copy is requested.
+    pub(crate) async fn describe(&self, name: &str) -> Result<v1::ImageContent, Error> {
+        if let Some(original) = name.strip_prefix(COPY_PREFIX) {
+            return self.describe_for_copy(&original.parse()?).await;
+        }
+        let (record, guard) = self.find_imported(&name.parse()?)?;
         let store = self.clone();
         let describe = move || {
             let _guard = guard;
@@ -74,7 +77,7 @@ impl Images {
         call: &v1::SendBlobCall,
     ) -> Result<OutgoingBlob, Error> {
         let content = if call.snapshot_uid.is_empty() {
-            self.describe(&call.image.parse()?).await?
+            self.describe(&call.image).await?
         } else {
             let digest = super::snapshots::snapshot_digest(&call.snapshot_uid);
             let snapshot = self.index().get(&digest).and_then(|record| record.snapshot.clone());
@@ -200,7 +203,7 @@ impl Images {
     }
 
     /// Fetches the layers and then the files, each from the first node that delivers it.
-    async fn fetch_blobs(
+    pub(super) async fn fetch_blobs(
         &self,
         content: &v1::ImageContent,
         nodes: &[String],
@@ -309,10 +312,15 @@ struct BlobSpec {
     is_public: bool,
 }
 
+/// Returns this machine's architecture, as in OCI images.
+pub(crate) fn host_architecture() -> String {
+    Platform::host().architecture
+}
+
 /// Rejects content that was created for another CPU architecture.
 pub(crate) fn check_architecture(content: &v1::ImageContent) -> Result<(), Error> {
     let source_arch = &content.architecture;
-    let host = Platform::host().architecture;
+    let host = host_architecture();
     if *source_arch == host {
         return Ok(());
     }

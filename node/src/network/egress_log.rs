@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use simple_dns::Packet;
 
 use super::{
-    Addresses, Networks,
+    Addresses, Networks, ResolvedName,
     attempts::{self, Attempt},
     hosts,
     manager::{NetworkManager, remove_file},
@@ -89,6 +89,20 @@ pub(super) fn log_query(dir: &Path, pod: IpAddr, message: &[u8], allowed: bool) 
     };
     let records: Vec<Record> = addresses.into_iter().map(record).collect();
     append(&file(dir, fs::read_link(link(dir, pod)).ok()?, NAMES), &records).ok()
+}
+
+/// Logs the answers that the pod's processes got before they were saved.
+pub(super) fn add_answers(dir: &Path, uid: &Uid, answers: Vec<ResolvedName>) -> io::Result<()> {
+    let record = |ResolvedName { name, address, unix_ms }| Record {
+        unix_ms,
+        allowed: true,
+        protocol: DNS.to_owned(),
+        name,
+        address: Some(address),
+        port: 0,
+    };
+    let records: Vec<Record> = answers.into_iter().map(record).collect();
+    append(&file(dir, uid.as_str(), NAMES), &records)
 }
 
 /// Returns the pod's DNS queries, newest first.

@@ -168,7 +168,7 @@ impl NetworkManager {
         Ok(own.map(|(_, address, port)| (address, port)).collect())
     }
 
-    fn reachable(&self, policy: &Policy) -> Reachable {
+    pub(super) fn reachable(&self, policy: &Policy) -> Reachable {
         let state = self.lock();
         let range = state.setup.as_ref().map(|setup| setup.range);
         let local = state
@@ -248,7 +248,7 @@ impl NetworkManager {
 }
 
 /// The commands that change the destinations that names allow for a pod.
-fn element_commands(
+pub(super) fn element_commands(
     table: &str,
     pod: Addresses,
     current: &BTreeSet<Destination>,

@@ -2,6 +2,7 @@
 //! VM; the shim in `boss_vm` runs it.
 
 mod checkpoint;
+mod compatibility;
 mod disk_image;
 mod download;
 mod features;
@@ -371,13 +372,14 @@ impl Provider for VmProvider {
             ),
         };
         let emulated = host.as_ref().filter(|_| !has_kvm);
+        let features = FEATURES.iter().chain(extra_features).map(ToString::to_string);
         let report = v1::Provider {
             artifact_types: artifacts.iter().map(ToString::to_string).collect(),
             network_modes: [NetworkMode::None, NetworkMode::Nat]
                 .map(|mode| mode.to_string())
                 .into(),
             isolation_levels: levels.iter().flatten().map(ToString::to_string).collect(),
-            features: FEATURES.iter().chain(extra_features).map(ToString::to_string).collect(),
+            features: features.chain(host.iter().flat_map(compatibility::properties)).collect(),
             // Copying files from a stopped VM is not supported, because the host never mounts a
             // disk that a guest has written to.
             unsupported: vec![Feature::StoppedFiles.to_string()],

@@ -21,7 +21,7 @@ pub use graph::{Access, Copy, CopySource, Mount, Operation, Plan, Run, Source, S
 pub use mode::apply_mode;
 pub use pattern::{Patterns, has_wildcards, matches, selects};
 pub use planner::{ImageUse, Options, Planned};
-pub use stored_config::StoredConfig;
+pub use stored_config::{ReplacedVariable, StoredConfig};
 
 use self::instruction::{Instruction, Keyword};
 

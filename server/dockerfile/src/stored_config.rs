@@ -37,6 +37,39 @@ pub struct StoredConfig {
     /// Kept for builds and pushes. Pods use probes instead, as in Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthcheck: Option<Box<Healthcheck>>,
+    /// For a snapshot, the variables of its source that other declarations referred to.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replaced_env: Vec<ReplacedVariable>,
+}
+
+/// A variable that the source of a snapshot declared.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedVariable {
+    /// The variable's name.
+    pub name: String,
+    /// The value as the pod wrote it.
+    pub declaration: String,
+    /// The value in the source's image, if it had one.
+    pub previous: Option<String>,
+}
+
+impl StoredConfig {
+    /// Returns the variables for a container that declares these. One that repeats a declaration
+    /// of the snapshot's source, such as `PATH=/app:$(PATH)`, starts from the same value as it did.
+    #[must_use]
+    pub fn env_for(&self, declared: &[(String, String)]) -> Vec<(String, String)> {
+        let is_repeated = |replaced: &&ReplacedVariable| {
+            declared
+                .iter()
+                .any(|(name, value)| *name == replaced.name && *value == replaced.declaration)
+        };
+        let variable = |(name, value): &(String, String)| {
+            let mut replaced = self.replaced_env.iter().filter(|replaced| replaced.name == *name);
+            let value = replaced.find(is_repeated).map_or(Some(value), |old| old.previous.as_ref());
+            Some((name.clone(), value?.clone()))
+        };
+        self.env.iter().filter_map(variable).collect()
+    }
 }
 
 impl From<ImageConfig> for StoredConfig {
@@ -58,6 +91,7 @@ impl From<ImageConfig> for StoredConfig {
             shell: config.shell,
             on_build: config.on_build,
             healthcheck: config.healthcheck.map(Box::new),
+            replaced_env: Vec::new(),
         }
     }
 }

@@ -182,6 +182,9 @@ impl ReasonSummary {
             Rejected::Feature { feature, field } => {
                 has(format!("no provider with feature {feature}, which {field} needs"))
             }
+            Rejected::Checkpoint { missing } => {
+                text("lacks", "lack", format!("what the saved memory needs ({missing})"))
+            }
             Rejected::Unhealthy { provider, reason } => {
                 has(format!("provider {provider} unhealthy ({reason})"))
             }

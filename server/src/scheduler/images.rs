@@ -13,6 +13,8 @@ use boss_proto::{
     v1::{NodeImage, PodSnapshot, PodSpec},
 };
 
+use super::restore::SnapshotMemory;
+
 /// The number of nodes with an image that are always included in a pod's candidates.
 const SAMPLE_NODES_MAX: usize = 8;
 /// The assumed size of an image that no node has.
@@ -23,8 +25,8 @@ const UNKNOWN_IMAGE_BYTES: u64 = 100 << 20;
 pub(super) struct Images {
     by_name: HashMap<String, ImageLocations>,
     by_node: HashMap<NodeName, Vec<String>>,
-    /// The provider of each snapshot that was asked to include memory. It is empty until the capture.
-    memory_providers: HashMap<String, String>,
+    /// The memory of each snapshot that has any, or was asked to.
+    memory: HashMap<String, SnapshotMemory>,
 }
 
 /// The size of one image and the nodes that have it.
@@ -85,22 +87,17 @@ impl Images {
                 nodes: status.nodes.iter().map(|node| NodeName::new(node.as_str())).collect(),
             })
         });
-        let provider = snapshot
-            .filter(|snapshot| snapshot.spec.iter().any(|spec| spec.memory))
-            .map(|snapshot| {
-                let content = snapshot.status.as_ref().and_then(|status| status.content.as_ref());
-                content.map(|content| content.provider.clone()).unwrap_or_default()
-            });
-        let is_changed = (self.by_name.remove(&name) != current)
-            | (self.memory_providers.remove(&name) != provider);
-        self.memory_providers.extend(provider.map(|provider| (name.clone(), provider)));
+        let memory = snapshot.and_then(SnapshotMemory::of);
+        let is_changed =
+            (self.by_name.remove(&name) != current) | (self.memory.remove(&name) != memory);
+        self.memory.extend(memory.map(|memory| (name.clone(), memory)));
         self.by_name.extend(current.map(|locations| (name, locations)));
         is_changed
     }
 
-    /// Returns the provider of the snapshot, if it includes memory.
-    pub(super) fn memory_provider(&self, namespace: &str, snapshot: &str) -> Option<&str> {
-        self.memory_providers.get(&snapshot_name(namespace, snapshot)).map(String::as_str)
+    /// Returns the memory of the snapshot, if it includes any.
+    pub(super) fn memory(&self, namespace: &str, snapshot: &str) -> Option<&SnapshotMemory> {
+        self.memory.get(&snapshot_name(namespace, snapshot))
     }
 
     /// Records that a node has fetched the snapshots among these images. Nodes do not report such

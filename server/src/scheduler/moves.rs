@@ -7,18 +7,20 @@ use boss_proto::{
     hibernation::{self, MovePhase},
     ids::NodeName,
     intent::{RunState, SandboxClass},
-    snapshots,
-    v1::{Pod, PodSpec, Provider},
+    snapshots::{self, requirements},
+    v1::{Node, Pod, PodSpec, Provider},
 };
 use boss_raft::state::{Record, feasible::Rejected};
 
-use super::{Cluster, Evaluator, NoFit, inter_pod::InterPodConstraints};
+use super::{Cluster, Evaluator, NoFit, inter_pod::InterPodConstraints, restore};
 
 /// What a provider needs to restore a pod's memory.
 pub(super) struct Checkpoint {
     /// The provider that has written it. Empty if that is not known yet.
     provider: String,
-    feature: Feature,
+    feature: Option<Feature>,
+    /// The properties of the node that has written it.
+    requirements: Vec<String>,
 }
 
 impl Checkpoint {
@@ -32,32 +34,63 @@ impl Checkpoint {
         record.pod_summary().filter(|pod| pod.uses_hibernation)?;
         let pod = record.pod()?;
         hibernation::restored_from(pod)?;
-        Some(Self::of_hibernation(pod)).filter(|checkpoint| !checkpoint.provider.is_empty())
+        Some(Self::of_hibernation(pod, None)).filter(|checkpoint| !checkpoint.provider.is_empty())
     }
 
-    fn of_hibernation(pod: &Pod) -> Self {
+    /// `node` is the pod's own, if it has one.
+    fn of_hibernation(pod: &Pod, node: Option<&Node>) -> Self {
         let provider = pod.status.as_ref().map(|status| status.provider.clone());
-        Self { provider: provider.unwrap_or_default(), feature: hibernation::required_feature(pod) }
+        Self {
+            provider: provider.unwrap_or_default(),
+            feature: Some(hibernation::required_feature(pod)),
+            requirements: restore::of_pod(pod, node),
+        }
     }
 
-    /// Every provider of virtual machines restores memory, so this concerns containers only.
     fn of_image(cluster: &Cluster, record: &Record) -> Option<Self> {
         record.pod_summary().filter(|pod| pod.uses_snapshot)?;
         let spec = record.pod()?.spec.as_ref()?;
-        let provider = snapshots::used_by(spec)
-            .filter(|_| SandboxClass::resolve(spec) == Ok(SandboxClass::Container))
-            .find_map(|name| cluster.images().memory_provider(&record.key.namespace, name))?;
-        Some(Self { provider: provider.to_owned(), feature: Feature::MemorySnapshots })
+        let (container, memory) = spec.containers.iter().find_map(|container| {
+            let name = snapshots::name_of(&container.image)?;
+            Some((container, cluster.images().memory(&record.key.namespace, name)?))
+        })?;
+        let requirements = memory.requirements.clone();
+        match SandboxClass::resolve(spec).ok()? {
+            // Every provider of virtual machines restores memory.
+            SandboxClass::Microvm if memory.provider == SandboxClass::Microvm.as_str() => {
+                Some(Self { provider: String::new(), feature: None, requirements })
+            }
+            // The node explains that the pod has the wrong class for a VM's snapshot.
+            SandboxClass::Container if memory.provider != SandboxClass::Microvm.as_str() => {
+                let is_continued = memory.may_be_continued_by(container);
+                Some(Self {
+                    provider: memory.provider.clone(),
+                    feature: Some(Feature::MemorySnapshots),
+                    requirements: if is_continued { requirements } else { Vec::new() },
+                })
+            }
+            _ => None,
+        }
     }
 
-    pub(super) fn can_be_restored_by(&self, provider: &Provider) -> bool {
-        (self.provider.is_empty() || provider.name == self.provider)
-            && self.feature.is_offered_by(provider)
-    }
-
-    pub(super) fn rejection(&self) -> Rejected {
-        let field = format!("the memory that provider {} has saved", self.provider);
-        Rejected::Feature { feature: self.feature, field }
+    /// Removes the providers that cannot restore the checkpoint. Fails if none is left.
+    pub(super) fn retain_able(&self, providers: &mut Vec<&Provider>) -> Result<(), Rejected> {
+        if let Some(feature) = self.feature {
+            providers.retain(|provider| {
+                (self.provider.is_empty() || provider.name == self.provider)
+                    && feature.is_offered_by(provider)
+            });
+            if providers.is_empty() {
+                let field = format!("the memory that provider {} has saved", self.provider);
+                return Err(Rejected::Feature { feature, field });
+            }
+        }
+        let mut missing = String::new();
+        providers.retain(|provider| {
+            let lacking = requirements::explain_missing(&self.requirements, provider);
+            lacking.map(|lacking| missing = lacking).is_none()
+        });
+        if providers.is_empty() { Err(Rejected::Checkpoint { missing }) } else { Ok(()) }
     }
 }
 
@@ -72,11 +105,25 @@ pub(super) fn choose_target(
     };
     let spec =
         if stays_hibernated(pod) { hibernation::without_compute(spec) } else { spec.clone() };
-    // The pod's anti-affinity and spread constraints must not count the pod itself.
-    let assigned = cluster.take_pod(&record.key);
-    let target = best_target(cluster, record, pod, &spec);
-    assigned.into_iter().for_each(|assigned| cluster.insert_pod(assigned));
-    target
+    let requested = hibernation::last_move(pod).map_or("", |progress| &progress.target_node);
+    let is_requested = |name: &str| requested.is_empty() || name == requested;
+    best_target(cluster, record, pod, &spec, is_requested).map_err(|no_fit| {
+        if !no_fit.rejected.is_empty() {
+            no_fit.message()
+        } else if requested.is_empty() {
+            "the cluster has no other node: add one".to_owned()
+        } else {
+            format!("node {requested} does not exist: see `bossctl get nodes`")
+        }
+    })
+}
+
+/// Returns the best node for a pod that its own cannot restore, among those not tried yet.
+pub(super) fn choose_fallback(cluster: &mut Cluster, record: &Record) -> Option<NodeName> {
+    let pod = record.pod()?;
+    let is_untried =
+        |name: &str| restore::listed(pod, restore::TRIED_NODES).all(|tried| tried != name);
+    best_target(cluster, record, pod, pod.spec.as_ref()?, is_untried).ok()
 }
 
 fn best_target(
@@ -84,20 +131,22 @@ fn best_target(
     record: &Record,
     pod: &Pod,
     spec: &PodSpec,
-) -> Result<NodeName, String> {
-    let requested = hibernation::last_move(pod).map_or("", |progress| &progress.target_node);
+    is_eligible: impl Fn(&str) -> bool,
+) -> Result<NodeName, NoFit> {
+    // The pod's anti-affinity and spread constraints must not count the pod itself.
+    let assigned = cluster.take_pod(&record.key);
     let constraints = InterPodConstraints::for_pod(cluster, record, spec);
+    let own = cluster.candidate(&NodeName::new(spec.node_name.as_str()));
     let evaluator = Evaluator {
         claims: cluster.claims.as_unbound(record),
         checkpoint: (hibernation::run_state(pod) != Some(RunState::Stopped))
-            .then(|| Checkpoint::of_hibernation(pod)),
+            .then(|| Checkpoint::of_hibernation(pod, own.map(|own| own.node))),
         ..Evaluator::new(cluster, record, spec, &constraints)
     };
     let mut best = None;
     let mut rejected = Vec::new();
     for (name, candidate) in cluster.candidates() {
-        if name.as_str() == spec.node_name || !(requested.is_empty() || name.as_str() == requested)
-        {
+        if name.as_str() == spec.node_name || !is_eligible(name.as_str()) {
             continue;
         }
         match evaluator.evaluate(name, &candidate) {
@@ -105,12 +154,9 @@ fn best_target(
             Err(reasons) => rejected.push((name.clone(), reasons)),
         }
     }
-    match best {
-        Some(fit) => Ok(fit.score.node),
-        None if !rejected.is_empty() => Err(NoFit { rejected }.message()),
-        None if requested.is_empty() => Err("the cluster has no other node: add one".to_owned()),
-        None => Err(format!("node {requested} does not exist: see `bossctl get nodes`")),
-    }
+    let target = best.map(|fit| fit.score.node).ok_or(NoFit { rejected });
+    assigned.into_iter().for_each(|assigned| cluster.insert_pod(assigned));
+    target
 }
 
 /// Whether a moving pod will be hibernated on its target too, where it then needs only storage.

@@ -252,6 +252,11 @@ impl SchedulerState {
         Ok(node)
     }
 
+    /// Finds another node for a pod that its own cannot restore. Reserves nothing.
+    pub fn find_fallback(&mut self, pod: &Record) -> Option<NodeName> {
+        moves::choose_fallback(&mut self.cluster, pod)
+    }
+
     /// Records that the pod was bound as planned.
     pub fn confirm(&mut self, pod: Arc<Record>) {
         self.cluster.set_pod(pod);

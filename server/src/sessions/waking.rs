@@ -22,10 +22,12 @@ use boss_raft::{
 use tonic::Code;
 
 use super::Sessions;
-use crate::{derived_pod, error::Error};
+use crate::{derived_pod, error::Error, scheduler::restore};
 
 /// The longest wait for a pod. Its memory may come from the bucket.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a caller waits for the leader to find another node after a failed restore.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the leader repeats a wake-up after another write to the pod.
 const CONFLICTS_MAX: usize = 16;
 /// The name under which the leader wakes pods.
@@ -118,6 +120,7 @@ impl Sessions {
         };
         // The last move before this call asked for the wake-up. A later one is its result.
         let mut earlier_move = None;
+        let mut fallback_deadline = None;
         loop {
             let view = self.deps.handle.view();
             let record = view.get(key).filter(|record| record.stable_uid() == sandbox_uid).cloned();
@@ -126,7 +129,18 @@ impl Sessions {
             let Some(pod) = record.as_ref().and_then(|record| record.pod()) else { return Ok(()) };
             match Availability::of(pod) {
                 Availability::Available => return Ok(()),
+                Availability::Pending if hibernation::active_move(pod).is_some() => {
+                    fallback_deadline = None
+                }
                 Availability::Pending => {}
+                Availability::Failed(problem) if restore::needs_another_node(pod) => {
+                    let deadline = *fallback_deadline
+                        .get_or_insert_with(|| tokio::time::Instant::now() + FALLBACK_TIMEOUT);
+                    match tokio::time::timeout_at(deadline, changes.next()).await {
+                        Ok(Ok(_)) => continue,
+                        _ => return Err(cannot_wake(&problem)),
+                    }
+                }
                 Availability::Failed(problem) => return Err(cannot_wake(&problem)),
                 Availability::Hibernated
                     if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>

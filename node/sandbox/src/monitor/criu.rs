@@ -47,9 +47,10 @@ const HARMLESS: &str = "RLIMIT_NOFILE for self";
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
 /// Parts of CRIU's errors, with the next step.
-const ADVICE: [(&str, &str); 10] = [
+const ADVICE: [(&str, &str); 11] = [
     ("No space left", "free disk space on the node"),
     ("capabilities do not match", "use a node whose CPU has the features of the source's"),
+    ("xsave", "use a node with the source's CPU generation, or stop and start the pod"),
     ("io_uring", "end the process that uses io_uring; for Node.js, set UV_USE_IO_URING=0"),
     ("Can't get rlimit", "give the node's agent the capability SYS_RESOURCE"),
     ("Can't open file", "a file that a process had open is missing: put it back"),

@@ -1,9 +1,14 @@
 //! The environment of the sandbox's programs. The monitor keeps a copy because the main process can
 //! overwrite the one in `/proc`.
 
-use std::fmt;
+use std::{fmt, fs::File, io::Read};
+
+use rustix::process::Pid;
 
 use crate::{Values, Workload, files::Plan, spec::SANDBOX_ID_VARIABLE, variables};
+
+/// The limit for the environment that is read from a process.
+const ENVIRON_BYTES_MAX: u64 = 8 << 20;
 
 /// The environment of the main process, including start-time values that are never written to disk.
 #[derive(Clone)]
@@ -38,6 +43,34 @@ impl Environment {
                 Self { variables: variables.into_iter().collect(), expands: true }
             }
         }
+    }
+
+    /// Adds the plan's saved variables from the restored main process. That process can rewrite its
+    /// environment, so no other name is taken from it.
+    pub(super) fn with_saved(&self, plan: &Plan, main: Pid) -> Self {
+        let spec = &plan.spec;
+        if spec.saved_variables.is_empty() {
+            return self.clone();
+        }
+        let mut environ = Vec::new();
+        // If the process has already exited, the variables stay unset.
+        let _ = File::open(format!("/proc/{main}/environ"))
+            .and_then(|file| file.take(ENVIRON_BYTES_MAX).read_to_end(&mut environ));
+        let saved = environ
+            .split(|byte| *byte == 0)
+            .filter_map(|entry| str::from_utf8(entry).ok()?.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .filter(|(name, _)| spec.saved_variables.contains(name));
+        let current =
+            self.variables.iter().filter(|(name, _)| spec.start_time_variables.contains(name));
+        Self::new(plan, &saved.chain(current.cloned()).collect())
+    }
+
+    /// Whether two commands are the same, as written or after expansion. The command of a snapshot
+    /// is the expanded one of its source.
+    pub(super) fn is_same_command(&self, left: &[String], right: &[String]) -> bool {
+        let expand = |word: &String| self.expand(word);
+        left.iter().map(expand).eq(right.iter().map(expand))
     }
 
     /// Expands `$(NAME)` references, if the workload type supports them.

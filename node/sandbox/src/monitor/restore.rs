@@ -65,7 +65,7 @@ pub(super) fn restore(
     let saved = files::read(restore.checkpoint.dir(), STATE);
     let saved = saved.and_then(|saved| saved.ok_or_else(|| io::ErrorKind::NotFound.into()));
     let saved: SavedContainer = saved.map_err(failed)?;
-    if restore.is_copy && !continues_snapshot(plan, &saved).map_err(failed)? {
+    if restore.is_copy && !continues_snapshot(plan, &saved, environment).map_err(failed)? {
         return Ok(None);
     }
     let groups = spawn::join_files(plan)?;
@@ -75,10 +75,14 @@ pub(super) fn restore(
 
 /// Whether a pod that starts from a snapshot runs the snapshot's processes. It does not if it has
 /// another command, or already has files of its own.
-fn continues_snapshot(plan: &Plan, saved: &SavedContainer) -> io::Result<bool> {
+fn continues_snapshot(
+    plan: &Plan,
+    saved: &SavedContainer,
+    environment: &Environment,
+) -> io::Result<bool> {
     let (_, root) = save::container_of(plan)?;
     let has_files = fs::read_dir(root.files.join(UPPER))?.next().is_some();
-    Ok(!has_files && saved.command == save::command_of(plan))
+    Ok(!has_files && environment.is_same_command(&saved.command, &save::command_of(plan)))
 }
 
 struct Restorer<'a> {
@@ -163,7 +167,7 @@ impl Restorer<'_> {
             stdio,
             namespaces: namespaces.ok(),
             pid_one: init.map_or(PidOne::Unmanaged, PidOne::Init),
-            environment: environment.clone(),
+            environment: environment.with_saved(self.plan, pid),
         };
         Ok((child, Restored { main, others, released, template }))
     }

@@ -242,6 +242,7 @@ impl Builds {
             image: image.digest.clone(),
             image_name: call.parent.clone(),
             container: v1::Container::default(),
+            start_time_variables: Vec::new(),
         };
         Ok(Box::pin(capture.complete(origin)).await?)
     }

@@ -31,6 +31,29 @@ pub(crate) fn resolve(
         .map_or_else(|| Ok(Values::default()), |container| collect(namespace, container, fetched))
 }
 
+/// Resolves the variables whose sources are still usable, for a container that has already run.
+pub(crate) fn resolve_remaining(
+    pod: &v1::Pod,
+    container: &str,
+    fetched: &FetchedObjects,
+) -> Values {
+    let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+    let container = pod.spec.as_ref().and_then(|spec| find_container(spec, container));
+    let Some(container) = container else { return Values::default() };
+    let is_usable = |part: v1::Container| collect(namespace, &part, fetched).is_ok();
+    let mut remaining = container.clone();
+    remaining.env_from.retain(|source| {
+        is_usable(v1::Container { env_from: vec![source.clone()], ..Default::default() })
+    });
+    for variable in &mut remaining.env {
+        if !is_usable(v1::Container { env: vec![variable.clone()], ..Default::default() }) {
+            // The name still takes precedence over `envFrom`.
+            variable.value_from = None;
+        }
+    }
+    collect(namespace, &remaining, fetched).unwrap_or_default()
+}
+
 fn collect(
     namespace: &str,
     container: &v1::Container,

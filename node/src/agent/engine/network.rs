@@ -51,9 +51,13 @@ impl Engine {
         running.for_each(|pod| self.report(&pod.uid));
     }
 
-    /// Frees the address and host ports of a pod that has nothing running.
+    /// Frees the address and host ports of a pod that has nothing running. Its checkpoint, if it has
+    /// one, first gets the addresses that it has resolved.
     pub(super) fn release_network(&self, uid: &Uid) {
         if !self.unsupported.contains_key(uid) {
+            if let Some(runtime) = self.pods.get(uid).and_then(|pod| pod.runtime.as_ref()) {
+                self.deps.resources.save_wake_state(&**runtime, uid);
+            }
             self.deps.resources.release_network(uid);
         }
     }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::{messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources};
 use crate::{
     agent::{
-        config_error::ConfigError, metrics::PhaseTimer, providers::Providers,
+        config_error::ConfigError, metrics::PhaseTimer, objects::Start, providers::Providers,
         sandbox_index::executions_kept,
     },
     runtime::{self, Runtime, WaitReason},
@@ -44,9 +44,13 @@ impl Preparation {
                 tokio::time::sleep(delay).await;
             }
             let timer = PhaseTimer::start(self.runtime.description().class());
-            (self.sources.read(&self.pod, &self.spec).await, timer)
+            let wake = self.resources.wake_state(&*self.runtime, &self.spec.id.pod_uid());
+            let start = if wake.is_some() { Start::Wake } else { Start::New };
+            (self.sources.read(&self.pod, &self.spec, start).await, wake, timer)
         };
-        let Some((read, mut timer)) = self.cancel.run_until_cancelled(read).await else { return };
+        let Some((read, wake, mut timer)) = self.cancel.run_until_cancelled(read).await else {
+            return;
+        };
         let _guard = self.serial.lock().await;
         if self.cancel.is_cancelled() {
             return;
@@ -66,6 +70,7 @@ impl Preparation {
                     .await;
             }
         };
+        spec.saved_variables = wake.map(|wake| wake.missing_variables(&spec)).unwrap_or_default();
         timer.finish("volumes");
         // A pull can take a long time, so it must be cancellable.
         let Some(prepared) =

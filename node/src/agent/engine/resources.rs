@@ -7,6 +7,7 @@ mod image_volumes;
 mod images;
 mod pull_progress;
 mod snapshots;
+mod wake;
 
 use std::{
     collections::BTreeMap,
@@ -130,6 +131,9 @@ impl PodResources {
         timer.finish("image");
         let links = self.service_links(spec, container)?;
         let network = self.network(spec, container).await?;
+        if network.is_some() {
+            Box::pin(self.allow_resolved(runtime, spec, image.as_ref())).await;
+        }
         timer.finish("network");
         let etc_files = etc_files::build(&spec.namespace, container, network.as_ref());
         let network = network.filter(|_| container.network == container::Network::Nat);

@@ -17,7 +17,7 @@ use crate::agent::{
     credentials::Credentials,
     identity::service_accounts::Accounts,
     intent::containers,
-    objects,
+    objects::{self, Start},
     volumes::{Contents, PodVolumes},
 };
 use crate::{runtime::monitored::owner, state_dir::Format};
@@ -37,25 +37,34 @@ pub(crate) struct Inputs {
     values: Values,
     contents: Contents,
     secrets: PullSecrets,
+    start: Start,
 }
 
 impl Sources {
     /// Reads all inputs. The error names a missing one.
-    pub(crate) async fn read(&self, pod: &v1::Pod, spec: &Spec) -> Result<Inputs, ConfigError> {
+    pub(crate) async fn read(
+        &self,
+        pod: &v1::Pod,
+        spec: &Spec,
+        start: Start,
+    ) -> Result<Inputs, ConfigError> {
         let reading = join(objects::read(&self.client, pod), pull_secrets::read(&self.client, pod));
         let ((fetched, secrets), credentials) = join(reading, self.credentials.read(pod)).await;
         credentials?;
         let fetched = fetched?;
-        let mut values = env::resolve(pod, &spec.container, &fetched)?;
+        let mut values = match start {
+            Start::New => env::resolve(pod, &spec.container, &fetched)?,
+            Start::Wake => env::resolve_remaining(pod, &spec.container, &fetched),
+        };
         let contents = match &spec.workload {
             Workload::Process => {
                 values.extend(self.accounts.issue(pod).await?);
                 Contents::new()
             }
             // A container sees no host directories other than its volumes.
-            Workload::Container(_) => self.volumes.read(pod, &fetched).await?,
+            Workload::Container(_) => self.volumes.read(pod, &fetched, start).await?,
         };
-        Ok(Inputs { values, contents, secrets })
+        Ok(Inputs { values, contents, secrets, start })
     }
 
     /// Raises the format version of the state directory if older agents would misread this pod.
@@ -78,8 +87,8 @@ impl Sources {
         inputs: Inputs,
         spec: &mut Spec,
     ) -> Result<(Values, PullSecrets), ConfigError> {
-        let Inputs { mut values, contents, secrets } = inputs;
-        self.credentials.add_to_spec(pod, spec)?;
+        let Inputs { mut values, contents, secrets, start } = inputs;
+        self.credentials.add_to_spec(pod, spec, start)?;
         if !contents.is_empty() {
             self.volumes.adopt(pod, lock);
         }

@@ -21,6 +21,7 @@ use super::{Engine, lifecycle::Phase, pod::Pod, resources::PodResources, sources
 use crate::{
     agent::{
         intent::{self, Execution, Node},
+        objects::Start,
         sandbox::Sandbox,
         sandbox_index::SandboxIndex,
     },
@@ -213,7 +214,7 @@ impl Task {
         let Self { pod, sources, runtime, cancel, .. } = self;
         let interrupted = || failed("the pod was started or deleted meanwhile: try again");
         let mut spec = Spec { id: id.clone(), ..self.spec.clone() };
-        let read = cancel.run_until_cancelled(Box::pin(sources.read(pod, &spec))).await;
+        let read = cancel.run_until_cancelled(Box::pin(sources.read(pod, &spec, Start::New))).await;
         let inputs = read.ok_or_else(interrupted)?.map_err(failed)?;
         sources.raise_format(pod, runtime.description().name()).map_err(failed)?;
         sources.materialize(pod, &self.serial, inputs, &mut spec).await.map_err(failed)?;

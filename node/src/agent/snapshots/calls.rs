@@ -5,6 +5,7 @@ use boss_base::tasks::{OnExit, Tasks};
 use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
 use boss_proto::{
     ids::Uid,
+    intent::SandboxClass,
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, snapshot_call::Body},
 };
@@ -18,6 +19,8 @@ use super::Fetcher;
 use crate::{
     agent::sandbox_index::SandboxIndex,
     artifacts::{self, Credentials, Images, Origin, Reference},
+    cpu,
+    network::RESOLVED_FILE,
     runtime,
 };
 
@@ -56,7 +59,7 @@ pub(in crate::agent) async fn serve(
             Some(Body::List(_)) => response.uids = images.intact_snapshot_uids().await?,
             Some(Body::Review(_)) => fetcher.review().await,
             Some(Body::Describe(name)) => {
-                response.content = Some(images.describe(&reference(&name)?).await?);
+                response.content = Some(images.describe(&name).await?);
             }
             Some(Body::Send(call)) => outgoing = Some(images.open_outgoing(&call).await?),
             Some(Body::Push(call)) => response.digest = push(call, images).await?,
@@ -127,7 +130,8 @@ async fn capture(
     let id = &sandbox.id;
     let no_image =
         || CallError::Other("the pod has no image: snapshots are taken of containers and VMs");
-    let image = runtime.inspect(id)?.image.ok_or_else(no_image)?;
+    let record = runtime.inspect(id)?;
+    let image = record.image.ok_or_else(no_image)?;
     let measured = sandbox.clone();
     let bytes =
         tokio::task::spawn_blocking(move || measured.runtime.disk_usage(&measured.id)).await;
@@ -156,12 +160,32 @@ async fn capture(
         return Err(CallError::Other("the snapshot is incomplete: the sandbox has ended"));
     }
     captured?;
+    if capture.has_memory() {
+        if runtime.description().class() == SandboxClass::Container {
+            capture.set_requirements("", cpu::container_properties());
+        }
+        let resolved = fetcher.networks.iter().flat_map(|networks| networks.resolved_names(&pod));
+        let resolved: Vec<_> = resolved.collect();
+        if !resolved.is_empty() {
+            let written = serde_json::to_vec(&resolved)
+                .map_err(std::io::Error::from)
+                .and_then(|text| std::fs::write(capture.file(RESOLVED_FILE), text));
+            written.map_err(|_| {
+                CallError::Other("cannot write the snapshot: free disk space on the node")
+            })?;
+        }
+    }
+    let start_time_variables = record
+        .spec
+        .map(|spec| [spec.start_time_variables, spec.saved_variables].concat())
+        .unwrap_or_default();
     let origin = Origin {
         snapshot_uid,
         provider: runtime.description().name().to_owned(),
         image: image.digest.parse().map_err(|_| no_image())?,
         image_name: image.name,
         container,
+        start_time_variables,
     };
     Ok(capture.complete(origin).await?)
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use boss_base::clock::Clock;
-use boss_client::Client;
+use boss_client::{Client, Error as ClientError};
 use boss_proto::{
     ids::Uid,
     v1::{
@@ -17,7 +17,7 @@ use boss_proto::{
     },
 };
 
-use crate::agent::config_error::ConfigError;
+use crate::agent::{config_error::ConfigError, objects::Start};
 
 const EXPIRATION_SECONDS_DEFAULT: u32 = 3_600;
 
@@ -38,6 +38,28 @@ struct CachedToken {
 impl Tokens {
     pub(super) fn new(client: Client, clock: Arc<dyn Clock>) -> Self {
         Self { client, clock, cache: Mutex::default() }
+    }
+
+    /// Like [`Self::get`]. A pod that wakes gets an empty token if its service account was deleted,
+    /// which has also invalidated the token that it had.
+    pub(super) async fn get_for(
+        &self,
+        start: Start,
+        pod: &v1::Pod,
+        projection: &ServiceAccountTokenProjection,
+    ) -> Result<String, ConfigError> {
+        match self.get(pod, projection).await {
+            Err(ConfigError::NoToken { source, .. })
+                if start == Start::Wake
+                    && matches!(
+                        source.downcast_ref::<ClientError>(),
+                        Some(ClientError::NotFound(_))
+                    ) =>
+            {
+                Ok(String::new())
+            }
+            result => result,
+        }
     }
 
     /// Returns the token, renewing it once half of its lifetime has passed.

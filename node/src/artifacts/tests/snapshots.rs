@@ -65,6 +65,7 @@ pub(super) async fn begin(images: &Images, base: &[Layer]) -> (Capture, Origin) 
         image_name: "app:1".to_owned(),
         image: imported[0].digest.clone(),
         container: v1::Container::default(),
+        start_time_variables: Vec::new(),
     };
     (images.begin_capture(0, None).await.unwrap(), origin)
 }

@@ -12,7 +12,7 @@ use boss_sandbox::{
     SandboxId, Spec,
     checkpoint::{self, Checkpoint},
     commands,
-    files::{self, ImageRef, Plan},
+    files::{self, ImageRef},
     logs,
 };
 use serde::{Deserialize, Serialize};

@@ -75,6 +75,9 @@ impl Monitored {
             let is_container = self.provider.class() == SandboxClass::Container;
             report.features.extend(is_container.then(|| Feature::HibernateContainers.to_string()));
             report.features.extend(has_snapshots.then(|| Feature::MemorySnapshots.to_string()));
+            if self.provider.class() == SandboxClass::Container {
+                report.features.extend(crate::cpu::container_properties());
+            }
         }
         if trial.is_ok()
             && self.provider.class() == SandboxClass::Container

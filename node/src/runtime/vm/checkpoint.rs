@@ -11,8 +11,9 @@ use boss_vm::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    compatibility::{self, requirements},
     helper::{EROFS, MACHINE, Machine},
-    snapshot::{command_records, requirements},
+    snapshot::command_records,
 };
 use crate::runtime::Error;
 
@@ -78,7 +79,8 @@ pub(super) fn adopt(dir: &Path) -> Result<Option<SavedMachine>, Error> {
 impl SavedMachine {
     /// Fails unless the host can resume the guest.
     pub(super) fn check(&self, host: &Host) -> Result<(), Error> {
-        let (version, cpu_features) = requirements(host);
+        let (version, _) = requirements(host);
+        let cpu_features = compatibility::satisfied(&self.cpu_features);
         let missing = self.cpu_features.iter().find(|feature| !cpu_features.contains(feature));
         let problem = match missing {
             _ if version != self.version => format!("runs guests {version}"),

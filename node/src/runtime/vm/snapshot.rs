@@ -15,10 +15,13 @@ use boss_sandbox::{
 };
 use boss_vm::{
     control::{self, Request, Snapshot},
-    hardware::{self, Accelerator, Host, Shape},
+    hardware::{self, Host, Shape},
 };
 
-use super::helper::{EROFS, MACHINE, Machine};
+use super::{
+    compatibility::{self, requirements},
+    helper::{EROFS, MACHINE, Machine},
+};
 use crate::{
     artifacts::{Capture, SavedState},
     runtime::{Error, Resources},
@@ -116,8 +119,10 @@ pub(super) fn adopt<'a>(
 /// Returns the files to restore, or the reason why this host cannot restore them. That is not fatal
 /// yet: a stopped pod boots from its own disk, on any host.
 pub(super) fn check(saved: &SavedState, host: &Host) -> io::Result<Snapshot> {
-    let (version, cpu_features) = requirements(host);
-    saved.check(&version, &cpu_features).map_err(io::Error::other)?;
+    let (version, _) = requirements(host);
+    saved
+        .check(&version, &compatibility::satisfied(&saved.cpu_features))
+        .map_err(io::Error::other)?;
     let file = |name| file(saved, name);
     Ok(Snapshot {
         saved: hardware::SavedGuest { memory: file(MEMORY)?, devices: file(DEVICES)? },
@@ -128,21 +133,4 @@ pub(super) fn check(saved: &SavedState, host: &Host) -> io::Result<Snapshot> {
 fn file(saved: &SavedState, name: &str) -> io::Result<PathBuf> {
     let missing = || io::Error::other(format!("the snapshot has no file {name}: take a new one"));
     saved.files.get(name).map(|file| file.path.clone()).ok_or_else(missing)
-}
-
-/// Returns the host version and CPU features that a snapshot requires. The CPU model stands in for
-/// the rate of its time stamp counter, which the guest's clock depends on.
-pub(super) fn requirements(host: &Host) -> (String, Vec<String>) {
-    let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let field = |name: &str| {
-        let mut fields = cpu.lines().filter_map(|line| line.split_once(':'));
-        fields.find(|(key, _)| key.trim() == name).map_or("", |(_, value)| value.trim())
-    };
-    let release: Vec<&str> = host.qemu_version.split('.').take(2).collect();
-    let release = release.join(".");
-    let accelerator = host.accelerator;
-    let model = field("model name");
-    let flags = if accelerator == Accelerator::Kvm { field("flags") } else { "" };
-    let version = format!("with QEMU {release} and {accelerator} on {model}");
-    (version, flags.split_ascii_whitespace().map(str::to_owned).collect())
 }

@@ -145,6 +145,12 @@ pub enum Rejected {
         /// The first field that needs it.
         field: String,
     },
+    /// The node cannot restore the pod's saved memory.
+    #[error("the node lacks what the saved memory needs: {missing}")]
+    Checkpoint {
+        /// The properties of the memory's source that the node lacks.
+        missing: String,
+    },
     /// The provider is unhealthy.
     #[error("provider {provider} is not healthy: {reason}")]
     Unhealthy {
@@ -227,6 +233,7 @@ impl Rejected {
             | Self::Network { .. }
             | Self::Port { .. }
             | Self::Claim(_)
+            | Self::Checkpoint { .. }
             | Self::Feature { .. } => Reason::Unschedulable,
         }
     }

@@ -5,6 +5,7 @@
 mod copies;
 mod hibernation;
 mod plan;
+mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -121,10 +122,11 @@ impl Moves {
         let pod = record.pod().filter(|_| !record.is_terminating())?;
         let idle_since_ms = lifetime::suspension(pod)
             .map_or(now_ms, |_| *self.idle_since_ms.entry(record.key.clone()).or_insert(now_ms));
-        let mut step = plan::next_step(view, record, idle_since_ms, now_ms)?;
+        let mut step = restore::next_step(view, &self.scheduler, record, now_ms)
+            .or_else(|| plan::next_step(view, record, idle_since_ms, now_ms))?;
         if matches!(step, Step::ChooseTarget) {
             // A move that cannot end must not pause the pod.
-            step = match self.admission.create(view, plan::successor(pod, now_ms).into()) {
+            step = match self.admission.create(view, restore::successor(view, pod, now_ms).into()) {
                 Err(refusal) => refused(record, &refusal, now_ms),
                 Ok(_) => match self.scheduler.with_state(view, |state| state.place_move(record)) {
                     Some(target) => plan::with_target(pod, target),
@@ -133,7 +135,7 @@ impl Moves {
             };
         }
         if let Step::Replace { run_state, status, note } = step {
-            step = match self.admission.create(view, plan::successor(pod, now_ms).into()) {
+            step = match self.admission.create(view, restore::successor(view, pod, now_ms).into()) {
                 Ok(create) => {
                     let write = create.with_state(&run_state, *status).replace_if_unchanged(record);
                     let transfers = transfer_dependents(view, record, &write);

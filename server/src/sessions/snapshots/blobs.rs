@@ -2,11 +2,13 @@
 //! the bucket. A node may fetch the snapshots assigned to it and the images that its pods name, but
 //! nothing by digest alone. Stores nothing.
 
+mod copies;
+
 use std::{collections::HashSet, sync::Arc};
 
 use boss_proto::{
     ids::NodeName,
-    image::Reference,
+    image::{COPY_PREFIX, Reference},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -62,11 +64,14 @@ impl Blobs for BlobsService {
         let v1::ResolveImageRequest { namespace, image } = request.into_inner();
         let (node, view) = self.calling_node(&identity).await?;
         let mut resolved = resolve_image(&view, &node, &namespace, &image)?;
-        if let (None, Some(source)) = (&resolved.content, resolved.nodes.first()) {
-            let call = Body::Describe(image);
-            let result = self.sessions.snapshot_rpc(&identity.uid, source, call).await;
-            let (response, _) = result.map_err(|error| Error::Precondition(error.to_string()))?;
-            resolved.content = response.content;
+        drop(view);
+        while let (None, Some(source)) = (&resolved.content, resolved.nodes.first()) {
+            let call = Body::Describe(image.clone());
+            match self.sessions.snapshot_rpc(&identity.uid, source, call).await {
+                Ok((response, _)) => resolved.content = Some(response.content.unwrap_or_default()),
+                Err(_) if resolved.nodes.len() > 1 => drop(resolved.nodes.remove(0)),
+                Err(error) => return Err(Error::Precondition(error.to_string()).into()),
+            }
         }
         let id = self.sessions.deps.server_id;
         let own_member =
@@ -116,6 +121,9 @@ fn resolve_image(
     namespace: &str,
     image: &str,
 ) -> Result<v1::ResolvedImage, Error> {
+    if let Some(original) = image.strip_prefix(COPY_PREFIX) {
+        return copies::resolve(view, node, namespace, original);
+    }
     let forbidden = || Error::Forbidden(format!("{image} is not assigned to node {node}"));
     let Some(name) = snapshots::name_of(image) else {
         let reference = image.parse::<Reference>().map_err(|_| forbidden())?;

@@ -2,12 +2,12 @@
 //! the rules of Kubernetes. Pure: no I/O.
 
 use boss_proto::intent::Reason;
-use boss_sandbox::{Spec, variables::escape};
+use boss_sandbox::{
+    Spec,
+    variables::{DEFAULT_PATH, escape},
+};
 
 use crate::{artifacts::ImageConfig, runtime::Error};
-
-/// The `PATH` used unless the image or the pod sets one.
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Fills in the image's defaults for fields that the pod leaves unset. `$(NAME)` is never expanded
 /// in values from the image, so they are escaped.
@@ -29,7 +29,8 @@ pub(super) fn apply_image_defaults(spec: &mut Spec, image: &ImageConfig) -> Resu
         spec.args = words.collect();
     }
     let path = ("PATH".to_owned(), DEFAULT_PATH.to_owned());
-    let image_env = image.env.iter().map(|(name, value)| (name.clone(), escape(value)));
+    let image_env =
+        image.env_for(&spec.env).into_iter().map(|(name, value)| (name, escape(&value)));
     spec.env = [path].into_iter().chain(image_env).chain(std::mem::take(&mut spec.env)).collect();
     // The image's signal is meant for its program, and may be one that is ignored by default.
     if spec.stop_signal.is_empty() && !spec.is_idle() {

@@ -1,6 +1,6 @@
 //! Finds or pulls the image of a container, by its pull policy.
 
-use boss_proto::{intent::Reason, snapshots};
+use boss_proto::{image::copy_name, intent::Reason, snapshots};
 use boss_sandbox::{SandboxId, Spec, container::Container};
 
 use super::{
@@ -50,18 +50,12 @@ impl PodResources {
         let pinned_digest = restart_digest(store, spec, &container.image);
         let guard = match pinned_digest.as_ref().and_then(|digest| self.images.hold(digest)) {
             Some(guard) => guard,
-            None if snapshots::name_of(&container.image).is_some() => {
-                let result = Box::pin(self.snapshot(store, spec, container)).await;
-                result.map_err(|error| Error::Waiting(pull_failure_reason(&error)))?
+            None => {
+                let pinned = pinned_digest.as_ref();
+                Box::pin(self.fetch_image(store, spec, container, pinned))
+                    .await
+                    .map_err(Error::Waiting)?
             }
-            None => match self.pull(spec, container, pinned_digest.clone()).await {
-                // Other nodes offer an imported image by its name only.
-                Err(wait) if pinned_digest.is_some() => {
-                    Box::pin(self.pull(spec, container, None)).await.map_err(|_| wait)
-                }
-                pulled => pulled,
-            }
-            .map_err(Error::Waiting)?,
         };
         if let Some(pinned) = pinned_digest.filter(|pinned| *pinned != guard.digest) {
             let message = format!(
@@ -85,6 +79,55 @@ impl PodResources {
         Ok(image)
     }
 
+    /// Fetches the image by its name. If that fails, a sandbox that has already run on the image gets
+    /// it from another node: its registry login may have expired since.
+    async fn fetch_image(
+        &self,
+        store: &dyn SandboxStore,
+        spec: &Spec,
+        container: &Container,
+        pinned: Option<&Digest>,
+    ) -> Result<ImageGuard, WaitReason> {
+        let result = if snapshots::name_of(&container.image).is_some() {
+            let fetched = Box::pin(self.snapshot(store, spec, container)).await;
+            fetched.map_err(|error| pull_failure_reason(&error))
+        } else {
+            match self.pull(spec, container, pinned.cloned()).await {
+                // Other nodes offer an imported image by its name only.
+                Err(wait) if pinned.is_some() => {
+                    Box::pin(self.pull(spec, container, None)).await.map_err(|_| wait)
+                }
+                pulled => pulled,
+            }
+        };
+        let Some(pinned) = pinned else {
+            return result.or_else(|wait| self.previous_copy(store, spec, container).ok_or(wait));
+        };
+        let is_found = result.as_ref().is_ok_and(|guard| guard.digest == *pinned);
+        let Some(fetcher) = self.fetcher.as_ref().filter(|_| !is_found) else { return result };
+        match Box::pin(fetcher.fetch_pinned(&spec.namespace, &container.image, pinned)).await {
+            Ok(guard) => Ok(guard),
+            Err(error) => {
+                tracing::info!(image = container.image, %error, "cannot copy the image from another node");
+                result
+            }
+        }
+    }
+
+    /// Returns the image of the container's previous execution, if that was copied from another node
+    /// and the pull policy would have let that node reuse it.
+    fn previous_copy(
+        &self,
+        store: &dyn SandboxStore,
+        spec: &Spec,
+        container: &Container,
+    ) -> Option<ImageGuard> {
+        let name: Reference = container.image.parse().ok()?;
+        let previous = self.previous_image(store, spec, &container.image)?;
+        let is_copy = previous.names.contains(&copy_name(name.at(previous.digest.clone())));
+        (is_copy && pull_policy(container, &name) != PullPolicy::Always).then_some(previous)
+    }
+
     /// Pulls the image. As in Kubernetes, an invalid image name also makes the container wait: the
     /// rest of the pod may be valid.
     pub(super) async fn pull(
@@ -98,12 +141,7 @@ impl PodResources {
             .parse()
             .map_err(|problem| pull_failure_reason(&artifacts::Error::from(problem)))?;
         let name = digest.map_or_else(|| name.clone(), |digest| name.at(digest));
-        let policy = match &*container.image_pull_policy {
-            "Always" => PullPolicy::Always,
-            "IfNotPresent" => PullPolicy::IfNotPresent,
-            "Never" => PullPolicy::Never,
-            _ => PullPolicy::default_for(&name),
-        };
+        let policy = pull_policy(container, &name);
         let progress = Progress::default();
         let pull = Pull { image: container.image.clone(), progress: progress.clone() };
         self.update(spec, |allocation| allocation.pull = Some(pull));
@@ -137,6 +175,15 @@ impl PodResources {
             }
             wait
         })
+    }
+}
+
+fn pull_policy(container: &Container, name: &Reference) -> PullPolicy {
+    match &*container.image_pull_policy {
+        "Always" => PullPolicy::Always,
+        "IfNotPresent" => PullPolicy::IfNotPresent,
+        "Never" => PullPolicy::Never,
+        _ => PullPolicy::default_for(name),
     }
 }
 

@@ -54,7 +54,7 @@ impl PodResources {
         Some(fetcher.fetch_imported(name, &source).await)
     }
 
-    fn previous_image(
+    pub(super) fn previous_image(
         &self,
         store: &dyn SandboxStore,
         spec: &Spec,

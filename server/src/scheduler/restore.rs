@@ -1,0 +1,112 @@
+//! Finds what the memory of a pod or a snapshot requires of a node. Pure.
+
+use boss_dockerfile::StoredConfig;
+use boss_proto::{
+    annotations::PROVIDER,
+    hibernation,
+    intent::{RunState, SandboxState},
+    snapshots::requirements,
+    v1::{Container, Node, Pod, PodSnapshot},
+};
+
+/// The annotation of a successor with the requirements of its checkpoint, separated by commas.
+const REQUIREMENTS: &str = "boss.dev/restore-requirements";
+/// The annotation of a successor with the nodes that were tried for its checkpoint, separated by
+/// commas.
+pub(crate) const TRIED_NODES: &str = "boss.dev/restore-tried-nodes";
+/// The number of other nodes that are tried for one checkpoint. Each attempt copies it.
+const FALLBACKS_MAX: usize = 3;
+
+/// The memory in a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct SnapshotMemory {
+    /// The provider that has saved it. It is empty until the capture.
+    pub(super) provider: String,
+    pub(super) requirements: Vec<String>,
+    /// The command of the saved container.
+    command: Vec<String>,
+}
+
+impl SnapshotMemory {
+    /// Returns `None` for a snapshot that has only files.
+    pub(super) fn of(snapshot: &PodSnapshot) -> Option<Self> {
+        let content = snapshot.status.as_ref().and_then(|status| status.content.as_ref());
+        let Some(content) = content.filter(|content| !content.files.is_empty()) else {
+            return snapshot.spec.as_ref().filter(|spec| spec.memory).map(|_| Self::default());
+        };
+        let config = serde_json::from_str::<StoredConfig>(&content.config).unwrap_or_default();
+        Some(Self {
+            provider: content.provider.clone(),
+            requirements: requirements::of_snapshot(content),
+            command: config.command,
+        })
+    }
+
+    /// Whether the container may continue the saved processes. One with another command gets only
+    /// the files, on any node. Only a node can expand references to variables.
+    pub(super) fn may_be_continued_by(&self, container: &Container) -> bool {
+        let words: Vec<&String> = container.command.iter().chain(&container.args).collect();
+        let is_same = |(word, saved): (&&String, &String)| {
+            word.replace("$$", "$") == *saved || word.contains("$(")
+        };
+        words.is_empty()
+            || (words.len() == self.command.len() && words.iter().zip(&self.command).all(is_same))
+    }
+}
+
+/// Whether the pod's checkpoint is one that a predecessor has written.
+pub(crate) fn has_inherited_checkpoint(pod: &Pod) -> bool {
+    hibernation::restored_from(pod).is_some()
+        && hibernation::last_move(pod).is_some()
+        && pod.status.iter().all(|status| status.runtime_ready_at.is_none())
+}
+
+/// Returns the requirements of the checkpoint that the pod has, or would write on `node`, its own.
+pub(super) fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
+    if hibernation::run_state(pod) == Some(RunState::Stopped) {
+        return Vec::new();
+    }
+    if has_inherited_checkpoint(pod) {
+        return listed(pod, REQUIREMENTS).map(str::to_owned).collect();
+    }
+    // The node's hardware or software may have changed since it wrote the checkpoint.
+    if hibernation::restore_failure(pod).is_some() {
+        return Vec::new();
+    }
+    let name = hibernation::annotation(pod, PROVIDER);
+    let capabilities = node.and_then(|node| node.status.as_ref()?.runtime_capabilities.as_ref());
+    let providers = capabilities.into_iter().flat_map(|capabilities| &capabilities.providers);
+    let own = providers.filter(|provider| Some(provider.name.as_str()) == name);
+    own.flat_map(requirements::of_provider).cloned().collect()
+}
+
+/// Records the requirements in the successor of `old`, because its node may be gone by the wake.
+pub(crate) fn annotate_successor(successor: &mut Pod, old: &Pod, node: Option<&Node>) {
+    let annotations = &mut successor.metadata.get_or_insert_default().annotations;
+    if !has_inherited_checkpoint(old) {
+        annotations.remove(TRIED_NODES);
+    }
+    annotations.remove(REQUIREMENTS);
+    let required = of_pod(old, node);
+    if !required.is_empty() {
+        annotations.insert(REQUIREMENTS.to_owned(), required.join(","));
+    }
+}
+
+/// Returns the entries of an annotation that is a list.
+pub(crate) fn listed<'p>(pod: &'p Pod, key: &str) -> impl Iterator<Item = &'p str> + use<'p> {
+    let text = hibernation::annotation(pod, key).unwrap_or_default();
+    text.split(',').filter(|entry| !entry.is_empty())
+}
+
+/// Whether the pod has come from the bucket, its node cannot restore it, and another one may be
+/// tried. None of its processes has run since.
+pub(crate) fn needs_another_node(pod: &Pod) -> bool {
+    hibernation::restore_failure(pod).is_some()
+        && has_inherited_checkpoint(pod)
+        && hibernation::has_state(pod, SandboxState::Hibernated)
+        && hibernation::Location::of(pod) == hibernation::Location::Bucket
+        && hibernation::active_move(pod).is_none()
+        && hibernation::annotation(pod, hibernation::MOVE_REQUEST).is_none()
+        && listed(pod, TRIED_NODES).count() <= FALLBACKS_MAX
+}
