@@ -7,6 +7,7 @@ mod files;
 mod host_path;
 mod image;
 mod memory;
+mod pod_records;
 mod removal;
 pub(crate) mod snapshots;
 mod store;
@@ -35,12 +36,15 @@ pub(crate) use image::ImageVolume;
 pub(crate) use removal::{make_accessible, remove_contents};
 
 use memory::Memory;
+use pod_records::PodRecords;
 use snapshots::SnapshotStore;
 
 /// The directory of claims, next to the directory of volumes.
 const CLAIMS: &str = "claims";
 /// The directory of StorageSnapshots, next to the directory of volumes.
 const SNAPSHOTS: &str = "storage-snapshots";
+/// The directory of pod records, next to the directory of volumes.
+const POD_RECORDS: &str = "pod-records";
 /// The directory of the claims that are moving here. It is among the claims, which may have a file
 /// system of their own.
 const CLAIM_STAGING: &str = "staging.d";
@@ -127,6 +131,7 @@ struct VolumeRoots {
     disk: PathBuf,
     claims: ClaimStore,
     snapshots: SnapshotStore,
+    pod_records: PodRecords,
     memory: Memory,
     id: String,
 }
@@ -140,6 +145,7 @@ impl Volumes {
         let snapshots =
             SnapshotStore::new(disk.with_file_name(SNAPSHOTS), claims.root().join(CLAIM_STAGING));
         Self(Arc::new(VolumeRoots {
+            pod_records: PodRecords::new(disk.with_file_name(POD_RECORDS)),
             disk,
             claims,
             snapshots,
@@ -232,7 +238,17 @@ impl Volumes {
     pub fn release(&self, pod: &Uid) -> io::Result<()> {
         let mut dirs = self.0.memory.existing_dirs().map(|root| root.join(pod.as_str()));
         dirs.try_for_each(|dir| removal::remove(&dir))?;
+        self.release_claims(pod)
+    }
+
+    /// Releases the claims of a pod that no longer runs. Blocks.
+    pub(crate) fn release_claims(&self, pod: &Uid) -> io::Result<()> {
         claimed::release(self.0.claims.root(), |other| other != pod)
+    }
+
+    /// The records of pods that a backup may not know.
+    pub(crate) fn pod_records(&self) -> &PodRecords {
+        &self.0.pod_records
     }
 
     /// The directories of claims.

@@ -31,6 +31,7 @@ pub mod pod_restart;
 pub mod pools;
 pub mod prefix;
 pub mod quantity;
+pub mod recovery;
 pub mod references;
 pub mod released;
 pub mod scheduling;

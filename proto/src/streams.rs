@@ -148,6 +148,17 @@ impl Purpose for Volumes {
     type FromNode = v1::VolumesAnswer;
 }
 
+/// Lists the volumes and the pod records on a node's disk.
+#[derive(Debug)]
+pub struct Inventory;
+
+impl Purpose for Inventory {
+    const NAME: &'static str = "inventory";
+    type Request = ();
+    type ToNode = ();
+    type FromNode = crate::recovery::InventoryItem;
+}
+
 /// Waits until the node enforces a change of a pod's network.
 #[derive(Debug)]
 pub struct EnforceNetwork;

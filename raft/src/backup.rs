@@ -2,6 +2,7 @@
 //! server runs during these operations.
 
 mod grace;
+mod recovery;
 mod salvage;
 mod warm_pods;
 
@@ -161,6 +162,9 @@ pub async fn restore(
         {
             update(&mut state, object);
         }
+    }
+    for object in recovery::mark_all(&state) {
+        update(&mut state, object);
     }
     let position = AppliedPosition {
         log_id: Some(last),

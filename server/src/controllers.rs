@@ -177,6 +177,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, PodSnapshots::new);
     parts.spawn(&shared, workloads::storage_snapshots::StorageSnapshots::new);
     parts.spawn(&shared, workloads::claim_snapshots::ClaimSnapshots::new);
+    parts.spawn(&shared, workloads::recovery::Recovery::new);
     parts.spawn(&shared, builds::Builds::new);
     parts.spawn(&shared, |context| Namespaces::new(context.leader, context.backpressure));
     parts.spawn(&shared, |context| Definitions::new(context.leader));

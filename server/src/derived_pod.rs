@@ -25,6 +25,7 @@ pub(crate) const BOX_ID: &str = "boss.dev/box-id";
 const DROPPED_BY_FORKS: &[&str] = &[
     BOX_ID,
     RESET_ID,
+    boss_proto::recovery::FIRST_SANDBOX_ID,
     annotations::PUBLIC_PORTS,
     annotations::REMOVE_WHEN_STOPPED,
     lifetime::RECREATED_FOR,
@@ -73,6 +74,7 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
         boss_trace::ANNOTATION,
         RESTORING,
         PREVIOUS_NODE,
+        boss_proto::recovery::AWAITS_RECOVERY,
         hibernation::FAILURE,
         hibernation::MOVE_REQUEST,
         hibernation::TRANSITION,

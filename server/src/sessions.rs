@@ -9,6 +9,7 @@ mod confirm;
 mod exec_session;
 mod forward;
 mod images;
+mod inventory;
 pub mod liveness;
 mod pod_calls;
 mod pods;

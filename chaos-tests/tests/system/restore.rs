@@ -1,6 +1,8 @@
 //! Tests disaster recovery: a lost cluster is restored from a snapshot onto one new server, as a
 //! new incarnation.
 
+mod newest_copies;
+
 use std::{fs, path::Path};
 
 use boss_base::{

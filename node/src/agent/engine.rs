@@ -19,6 +19,7 @@ pub(crate) mod order;
 mod orphans;
 mod pod;
 mod preparation;
+mod protected_files;
 mod pull_secrets;
 pub mod reconcile;
 mod remote;
@@ -28,6 +29,7 @@ mod sandbox_tasks;
 mod serial;
 mod sources;
 pub(crate) mod stopped_files;
+mod successors;
 mod suspension;
 mod termination;
 mod termination_message;
@@ -404,6 +406,9 @@ impl Engine {
                 Reason::ProviderUnavailable.as_str(),
                 message,
             );
+        }
+        if self.reconcile_recovery(uid) {
+            return;
         }
         let is_held = self.is_held_by_hibernation(uid);
         let desired = self.desired.get(uid).map(|pod| desired_state(pod));

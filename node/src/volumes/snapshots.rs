@@ -45,6 +45,9 @@ pub(crate) struct State {
     /// The revision of the staged snapshot.
     #[prost(uint64, tag = "6")]
     pub(crate) revision: u64,
+    /// The uid of the source, if it is a pod whose memory was uploaded to the bucket.
+    #[prost(string, tag = "7")]
+    pub(crate) uploaded_pod: String,
 }
 
 /// The store of snapshots and staging directories.

@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
+    time::UNIX_EPOCH,
 };
 
 use boss_base::files::{PRIVATE, create_private_directory, sync_directory, write_atomic};
@@ -118,6 +119,16 @@ impl ClaimStore {
     #[must_use]
     pub fn restored_from(&self, id: &Uid) -> String {
         self.read_record(id).unwrap_or_default().restored_from
+    }
+
+    /// When the directory was created, in milliseconds since the epoch; 0 if there is none. A file
+    /// system without creation times gives the time of the last change.
+    #[must_use]
+    pub fn created_ms(&self, id: &Uid, is_trashed: bool) -> u64 {
+        let path = if is_trashed { self.trash_path(id) } else { self.directory(id) };
+        let time = path.metadata().and_then(|stat| stat.created().or_else(|_| stat.modified()));
+        let elapsed = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        elapsed.and_then(|elapsed| u64::try_from(elapsed.as_millis()).ok()).unwrap_or(0)
     }
 
     /// The directory that holds a claim's files while they are being restored.

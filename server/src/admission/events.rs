@@ -36,6 +36,7 @@ const SERVER_SOURCES: &[&str] = &[
     "orphaned-job-pods",
     "pod-snapshots",
     "pool-images",
+    "recovery",
     "replica-sets",
     "sandbox-pools",
     "scheduler",

@@ -6,6 +6,7 @@ mod fork;
 mod hibernation;
 mod network;
 mod restore;
+mod rollback;
 
 use std::{sync::Arc, time::Duration};
 

@@ -21,6 +21,7 @@ pub(crate) mod network_policies;
 pub(crate) mod pod_snapshots;
 pub(crate) mod pool_images;
 pub(crate) mod reconciler;
+pub(crate) mod recovery;
 pub(crate) mod replica_set;
 pub(crate) mod sandbox_pool;
 pub(crate) mod scheduling;

@@ -143,6 +143,7 @@ impl Engine {
     /// released in the registry.
     fn drop_pod(&mut self, uid: &Uid) {
         self.deps.index.remove(uid);
+        self.update_record(uid, |record| record.is_removed = true);
         self.deps.accounts.remove_token(uid);
         if self.desired.contains_key(uid) {
             self.release(uid);

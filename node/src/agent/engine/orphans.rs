@@ -4,10 +4,20 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use boss_base::files;
-use boss_proto::ids::{Incarnation, Uid};
+use boss_proto::{
+    ids::{Incarnation, Uid},
+    intent::RunState,
+};
 use serde::{Deserialize, Serialize};
 
-use super::{Engine, lifecycle::Event};
+use super::{
+    Engine,
+    lifecycle::{Event, Phase},
+};
+
+/// How long after a restore a pod that has replaced another one keeps running, so that the leader
+/// can adopt it with its processes.
+const ADOPTION_PERIOD: Duration = Duration::from_secs(30);
 
 /// The period after a restore in which pods that are missing from the registry are kept.
 #[derive(Debug)]
@@ -61,6 +71,28 @@ impl Engine {
         self.deps.orphan_retention.remaining(self.deps.client.incarnation(), now_ms)
     }
 
+    /// Does what a cluster restore or the loss of its files requires of a pod, before it is
+    /// reconciled. Returns whether the pod must be left alone.
+    pub(super) fn reconcile_recovery(&mut self, uid: &Uid) -> bool {
+        if self.awaits_recovery(uid) {
+            return true;
+        }
+        self.resume_adopted(uid);
+        self.release_claims_of_orphan(uid);
+        self.record_successor(uid);
+        self.protect_files(uid);
+        false
+    }
+
+    /// Lets users restore the volumes of a stopped orphan, and other pods use them.
+    fn release_claims_of_orphan(&self, uid: &Uid) {
+        if self.pods.get(uid).is_some_and(|pod| pod.is_orphan && pod.phase() == Phase::Halted)
+            && let Err(error) = self.deps.volumes.store().release_claims(uid)
+        {
+            tracing::warn!(pod = %uid, %error, "cannot release the claims of the orphan");
+        }
+    }
+
     /// Handles a pod that has disappeared from the registry without a deletion event.
     pub(super) fn handle_missing(&mut self, uid: &Uid) {
         let remaining = self.orphan_retention();
@@ -71,6 +103,12 @@ impl Engine {
         }
         if std::mem::replace(&mut pod.is_orphan, true) {
             return;
+        }
+        let elapsed = self.deps.orphan_retention.duration.saturating_sub(remaining);
+        let adoption_period = ADOPTION_PERIOD.saturating_sub(elapsed);
+        let has_record = self.deps.volumes.store().pod_records().get(uid.as_str()).is_some();
+        if has_record && !adoption_period.is_zero() {
+            return self.sandbox_tasks.expire_orphan(pod, adoption_period);
         }
         for sandbox in (0..pod.containers.len()).filter_map(|index| pod.sandbox(index)) {
             let record = sandbox.runtime.inspect(&sandbox.id).unwrap_or_default();
@@ -85,7 +123,11 @@ impl Engine {
             );
         }
         self.sandbox_tasks.expire_orphan(pod, remaining);
+        let run_state =
+            if pod.hibernation.has_checkpoint() { RunState::Hibernated } else { RunState::Stopped };
+        self.update_record(uid, |record| record.run_state = run_state.to_string());
         self.apply(uid, Event::HaltRequested);
+        self.release_claims_of_orphan(uid);
     }
 }
 

@@ -158,6 +158,7 @@ impl StorageSnapshots {
         let ((capture, mut sink), captured_at_ms) =
             Box::pin(self.scan_paused(locked, &source, index, progress)).await?;
         self.check_source(&source, index)?;
+        let uploaded_pod = (to_bucket && memory).then(|| source.uid.to_string());
         drop(source);
         self.run_locked(locked, move |store, dir| {
             let summary = capture.finish(&mut |id, blob| sink.put(store, dir, id, blob))?;
@@ -165,7 +166,10 @@ impl StorageSnapshots {
             let Summary { digest, bytes, new_bytes, .. } = summary;
             let digest = digest.to_string();
             let captured = CapturedStorage { digest, captured_at_ms, bytes, new_bytes, memory };
-            store.update(dir, |state| state.captured = Some(captured.clone()))?;
+            store.update(dir, |state| {
+                state.captured = Some(captured.clone());
+                state.uploaded_pod = uploaded_pod.unwrap_or_default();
+            })?;
             Ok(captured)
         })
         .await

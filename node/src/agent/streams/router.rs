@@ -6,8 +6,8 @@ use boss_proto::{
     accounting::CollectUsage,
     ids::Uid,
     streams::{
-        Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Logs, Profile,
-        Purpose, Usage, Volumes,
+        Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Inventory, Logs,
+        Profile, Purpose, Usage, Volumes,
     },
     v1::LogsRequest,
 };
@@ -67,6 +67,7 @@ pub(super) fn route(name: &str) -> Option<Route> {
         EgressLog::NAME => Stream(network::egress_log),
         EnforceNetwork::NAME => Stream(network::enforce),
         Images::NAME => Stream(images),
+        Inventory::NAME => Stream(inventory),
         Logs::NAME => Stream(logs),
         Profile::NAME => Stream(profile::start),
         Usage::NAME => Stream(usage),
@@ -199,6 +200,13 @@ fn usage(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     let index = call.context.index.clone();
     let history = call.context.usage.clone();
     Ok(box_handler(UsageStream { request, index, history, output: call.channels.output() }.run()))
+}
+
+fn inventory(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    Ok(match call.context.claims.clone() {
+        Some(claims) => box_handler(claims.serve_inventory(call.channels.output())),
+        None => std::future::ready(Ok(())).boxed(),
+    })
 }
 
 fn volumes(call: StreamCall<'_>) -> Result<StreamFuture, Error> {

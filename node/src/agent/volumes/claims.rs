@@ -1,6 +1,7 @@
 //! The PersistentVolumeClaims that are bound to this node: creates the directory of a new one, refuses to replace one that is
 //! missing, and releases the files of a deleted one when [`boss_proto::claims::reclaim`] allows it.
 
+mod inventory;
 mod released;
 mod restore;
 
@@ -26,6 +27,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     object::Resource,
+    recovery::awaits_recovery,
     references,
     v1::{self, PersistentVolumeClaim},
 };
@@ -68,12 +70,13 @@ pub(crate) enum Error {
     NoClaim(String),
     #[error(
         "the files of PersistentVolumeClaim {0} are in another state directory that this node used before: start the agent with that \
-        directory, or delete the claim and its pods to start without the files"
+        directory, restore a snapshot listed by `bossctl get storagesnapshots`, or delete the claim and its pods to start without \
+        the files"
     )]
     OtherDisk(String),
     #[error(
         "the directory of PersistentVolumeClaim {0} is missing on its node: move it back, restore a volume listed by \
-        `bossctl volume ls`, or delete the claim and its pods to start without its files"
+        `bossctl volume ls` or a snapshot listed by `bossctl get storagesnapshots`, or delete the claim and its pods to start without its files"
     )]
     Missing(String),
     #[error(
@@ -90,6 +93,10 @@ pub(crate) enum Error {
         "PersistentVolumeClaim {0} is no longer on this node: delete the pod and create it again"
     )]
     Elsewhere(String),
+    #[error(
+        "the cluster was restored: PersistentVolumeClaim {0} waits until the servers have looked for a newer copy on every node"
+    )]
+    AwaitsRecovery(String),
     #[error("cannot restore PersistentVolumeClaim {name}: {source}")]
     Restore { name: String, source: storage_snapshots::Error },
     #[error("volume {0} is no longer released, or a pod still uses it")]
@@ -123,6 +130,9 @@ impl NodeClaims {
             let key = Key::new(Kind::PersistentVolumeClaim, namespace, name);
             let missing = || Error::NoClaim(name.to_owned());
             let mut claim = self.get(&key).await?.ok_or_else(missing)?;
+            if awaits_recovery(claim.metadata.as_ref()) {
+                return Err(Error::AwaitsRecovery(name.to_owned()));
+            }
             if pending_restore(&claim).is_some() {
                 Box::pin(self.restore_files(&claim_uid(&claim), &key)).await?;
                 claim = self.get(&key).await?.ok_or_else(missing)?;
@@ -150,7 +160,13 @@ impl NodeClaims {
         let claims = self.clone();
         let token = self.tasks.token();
         self.tasks.spawn("volume claims", OnExit::Log, async move {
-            let work = async { tokio::join!(claims.watch_claims(), claims.purge_expired()) };
+            let work = async {
+                tokio::join!(
+                    claims.watch_claims(),
+                    claims.purge_expired(),
+                    claims.expire_pod_records()
+                )
+            };
             Box::pin(token.run_until_cancelled(work)).await;
         });
     }
@@ -225,6 +241,8 @@ impl NodeClaims {
             let key = Key::new(Kind::PersistentVolumeClaim, &*metadata.namespace, &*metadata.name);
             if metadata.deletion_timestamp.is_some() {
                 terminating.insert(claim_uid(&claim), key);
+            } else if awaits_recovery(Some(metadata)) {
+                // The removal of the annotation causes another event.
             } else if pending_restore(&claim).is_some() {
                 self.start_restore(claim_uid(&claim), key);
             } else if let Err(error) = self.provision(&claim, is_just_bound).await {

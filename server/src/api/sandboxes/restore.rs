@@ -55,6 +55,9 @@ impl SandboxCall<'_> {
         pod: &Pod,
         request: &RestoreSandboxRequest,
     ) -> Result<Vec<String>, Error> {
+        if self.is_storage_snapshot(&request.snapshot) {
+            return Box::pin(self.request_rollback(uid_of(pod), request)).await;
+        }
         let view = self.view();
         let key = self.key_of(Kind::PodSnapshot, &request.snapshot);
         self.service.sessions.verify_snapshot(&view, &self.identity, &key).await?;

@@ -16,6 +16,7 @@ use boss_proto::{
 };
 use boss_raft::state::Record;
 
+pub(super) use self::schedule::policy_of;
 use crate::controllers::{
     ControllerContext,
     driver::{Controller, Error, NextRun},

@@ -2,6 +2,7 @@
 //! essential state is in the pods, so a new leader continues where the previous one stopped.
 
 mod plan;
+pub(crate) mod rollback;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -124,6 +125,16 @@ impl Lifetimes {
             }
             pod_action = PodAction::StopForReset;
         }
+        let is_reset =
+            matches!(pod_action, PodAction::StopForReset | PodAction::Recreate(plan::RESET));
+        let requested = rollback::requested(record).filter(|_| is_reset);
+        let rollback = match requested.map(|name| rollback::check(view, record, name)).transpose() {
+            Ok(snapshot) => snapshot,
+            Err(problem) => {
+                self.report_rejection(record, &problem, now_ms);
+                return None;
+            }
+        };
         let write = match pod_action {
             PodAction::Warn(action, at_ms) => {
                 self.scheduled.get_mut(&record.key)?.state.warned_for_ms = Some(at_ms);
@@ -151,8 +162,11 @@ impl Lifetimes {
                 .recreate_write(view, record, plan::RESTORE, now_ms)?
                 .with_sandbox_uid(lifetime::sandbox_uid(pod)),
             PodAction::Recreate(cause) => {
-                let snapshot = super::storage_snapshots::lookup::latest(view, record)
-                    .filter(|_| cause != plan::RESET);
+                let (snapshot, restore_cause) = if cause == plan::RESET {
+                    (rollback, plan::RESTORE)
+                } else {
+                    (super::storage_snapshots::lookup::latest(view, record), plan::RECOVERY)
+                };
                 match snapshot.and_then(|snapshot| snapshot.metadata.as_ref()) {
                     Some(snapshot) => {
                         let status = PodStatus {
@@ -160,7 +174,7 @@ impl Lifetimes {
                             restored_from: snapshot.name.clone(),
                             ..PodStatus::default()
                         };
-                        self.recreate_write(view, record, plan::RECOVERY, now_ms)?
+                        self.recreate_write(view, record, restore_cause, now_ms)?
                             .with_state("", status)
                     }
                     None => self.recreate_write(view, record, cause, now_ms)?,
@@ -241,6 +255,8 @@ impl Lifetimes {
                     }
                     None => "processes and files outside persistent volumes were lost".to_owned(),
                 };
+                let cause =
+                    if snapshot.is_some() && cause == plan::RESET { plan::RESTORE } else { cause };
                 let message = format!("{cause}: the pod replaces {}; {loss}", record.uid());
                 self.record_event(new, "Recreated", message, EventType::Warning);
             }
@@ -330,6 +346,11 @@ impl Controller for Lifetimes {
             Err(WatchError::Closed) => std::future::pending().await,
         }
     }
+}
+
+/// Builds the pod that a reset makes of `old`.
+pub(super) fn reset_successor(old: &Pod, now_ms: u64) -> Pod {
+    plan::successor(old, plan::RESET, now_ms)
 }
 
 /// If `write` recreates the pod, returns the writes that add its successor as an owner of its

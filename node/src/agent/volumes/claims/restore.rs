@@ -8,6 +8,7 @@ use boss_proto::{
     claims::{Reclaim, RestoreReason, pending_restore, policy},
     ids::Uid,
     key::Key,
+    lifetime::unix_ms,
     object::Resource,
     v1::PersistentVolumeClaim,
 };
@@ -97,7 +98,12 @@ impl NodeClaims {
         let reclaim =
             if policy(&claim) == Reclaim::Erase { Reclaim::Erase } else { Reclaim::Trash };
         let now = self.now();
+        let captured_ms = origin.captured_at.as_ref().map_or(u64::MAX, unix_ms);
         let released = self.with_store(move |store| {
+            // The claim has returned to this node, and a restored registry does not know that.
+            if store.created_ms(&uid, false) > captured_ms {
+                return Ok(true);
+            }
             if store.is_held(&uid)? {
                 return Ok(false);
             }

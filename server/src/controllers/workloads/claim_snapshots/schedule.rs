@@ -17,8 +17,12 @@ use boss_raft::state::{Record, View};
 use super::{Plan, new_snapshot};
 use crate::{
     controllers::{
+        events::EventType,
         leader::Write,
-        workloads::storage_snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
+        workloads::{
+            lifetimes::rollback,
+            storage_snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
+        },
     },
     schedule::Schedule,
 };
@@ -30,6 +34,9 @@ const RECHECK_INTERVAL_MS: u64 = 30_000;
 /// How long the snapshots of a deleted claim are kept. Restoring one under the claim's name begins
 /// with that deletion.
 const DELETED_CLAIM_RETENTION_MS: u64 = 24 * 3_600_000;
+/// The annotation of the last snapshot before a pod lost its files. Such snapshots have their own
+/// retention count, so that those of the empty container do not displace them.
+const BEFORE_RESET: &str = "boss.dev/before-files-reset";
 
 /// This leader's state of the schedules. A new leader keeps snapshots longer, never shorter.
 #[derive(Default)]
@@ -91,7 +98,7 @@ fn last_fired(view: &View, now_ms: u64) -> Fired<'_> {
 }
 
 /// The name and the snapshot policy of the class of a claim or a pod.
-pub(super) fn policy_of<'a>(
+pub(crate) fn policy_of<'a>(
     view: &'a View,
     source: &Record,
 ) -> Option<(&'a str, &'a SnapshotPolicy)> {
@@ -181,16 +188,52 @@ fn prune(
         source.and_then(|source| source.pod()).filter(|pod| PodPhase::of(pod) == PodPhase::Pending);
     let pod_origin =
         starting_pod.and_then(|pod| pod.status.as_ref()).map(|status| &status.restored_from);
-    let phases: Vec<_> = snapshots.iter().map(Snapshot::phase).collect();
-    for index in expired(&phases, retain) {
-        let Snapshot { record, object } = snapshots[index];
+    if source.is_some_and(|source| mark_last_before_reset(source, snapshots, plan)) {
+        return;
+    }
+    let (marked, others): (Vec<Snapshot<'_>>, Vec<_>) =
+        snapshots.iter().partition(|snapshot| is_marked(snapshot));
+    let expired = [marked, others].into_iter().flat_map(|group| {
+        let phases: Vec<_> = group.iter().map(Snapshot::phase).collect();
+        expired(&phases, retain).into_iter().map(move |index| group[index])
+    });
+    for Snapshot { record, object } in expired {
         let is_needed = needed.contains(&(&*record.key.namespace, &*record.key.name))
             || pod_origin == Some(&record.key.name)
+            || source.and_then(|source| rollback::requested(source))
+                == Some(record.key.name.as_str())
             || latest.is_some_and(|latest| std::ptr::eq(latest, object));
         if !is_needed && !record.is_terminating() {
             plan.add(&record.key, Write::delete_unchanged(record));
         }
     }
+}
+
+fn is_marked(snapshot: &Snapshot<'_>) -> bool {
+    snapshot.record.metadata().annotations.contains_key(BEFORE_RESET)
+}
+
+/// Marks the last snapshot that has the files that the pod has lost, and tells the user about it.
+/// Returns whether that takes a write.
+fn mark_last_before_reset(source: &Record, snapshots: &[Snapshot<'_>], plan: &mut Plan) -> bool {
+    let reset_at = source.pod().and_then(|pod| pod.status.as_ref()?.files_reset_at.as_ref());
+    let Some(reset_ms) = reset_at.map(lifetime::unix_ms) else { return false };
+    let last = snapshots.iter().rfind(|snapshot| {
+        snapshot.phase() == Phase::Ready
+            && storage_snapshots::captured_at_ms(snapshot.object) < reset_ms
+    });
+    let Some(last) = last.filter(|last| !is_marked(last)) else { return false };
+    let mut snapshot = last.object.clone();
+    let annotations = &mut snapshot.metadata.get_or_insert_default().annotations;
+    annotations.insert(BEFORE_RESET.to_owned(), "true".to_owned());
+    let Key { namespace, name, .. } = &source.key;
+    let message = format!(
+        "the pod has restarted without its files: restore them with `bossctl snapshot restore {name} {} -n {namespace}`",
+        last.record.key.name
+    );
+    let event = (EventType::Warning, "SnapshotAvailable", message);
+    plan.add_with_event(source, Write::update(last.record, snapshot), event);
+    true
 }
 
 /// Returns the positions of the snapshots to delete. They are listed oldest first. `retain` is

@@ -5,10 +5,13 @@ use boss_proto::{
     lifetime::{
         self, ExpiryAction, InfrastructureFailure, RECOVERY_SECONDS_DEFAULT, RecoveryPolicy,
     },
-    pod_restart, snapshots,
+    pod_restart,
+    recovery::{FIRST_SANDBOX_ID, first_sandbox_id},
+    snapshots,
     v1::{Expiry, Pod, PodSpec},
 };
 
+use super::rollback::ROLLBACK;
 use crate::derived_pod::{self, BOX_ID, Derivation, RESET_ID};
 
 /// How long before its expiry a pod gets a warning, or half of its lifetime if that is less.
@@ -129,11 +132,13 @@ pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
         let id = old_uid.rsplit('-').next().unwrap_or_default();
         let metadata = pod.metadata.get_or_insert_default();
         metadata.annotations.insert(RESET_ID.to_owned(), id.to_owned());
+        metadata.annotations.insert(FIRST_SANDBOX_ID.to_owned(), first_sandbox_id(old).to_owned());
         if let Some(box_id) = metadata.labels.get_mut(BOX_ID) {
             id.clone_into(box_id);
         }
     }
     let new_annotations = &mut pod.metadata.get_or_insert_default().annotations;
+    new_annotations.remove(ROLLBACK);
     let count: u32 = new_annotations
         .get(lifetime::RECREATIONS)
         .and_then(|count| count.parse().ok())

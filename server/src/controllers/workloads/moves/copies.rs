@@ -20,7 +20,7 @@ use boss_raft::state::{Digest, Record, View};
 use super::plan::is_stopped;
 
 /// The annotation that names the pod for which the controller has created a snapshot.
-const FOR_POD: &str = "boss.dev/for-pod";
+pub(crate) const FOR_POD: &str = "boss.dev/for-pod";
 /// The annotation that names the move or the hibernation that a snapshot belongs to.
 const FOR_MOVE: &str = "boss.dev/for-move";
 /// How long a copy may take.

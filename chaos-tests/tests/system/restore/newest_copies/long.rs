@@ -1,0 +1,84 @@
+//! Tests the recoveries that wait for every node's inventory, or for a node's lease.
+
+use std::fs;
+
+use boss_chaos_tests::{
+    bucket::Bucket,
+    cluster::{Cluster, Spec},
+    moves::{counter, read},
+    requirements,
+};
+use boss_client::Sandbox;
+
+use super::{BOX, create_workspace, follow_advice, restore, run, wait_for_output};
+use crate::{
+    containers,
+    hibernation::{assert_continues, cluster, start},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_that_has_woken_from_the_bucket_since_the_backup_does_not_go_back() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let spec = Spec { servers: 1, ..Spec::default() };
+    let Some(mut cluster) = cluster(spec, |cluster| bucket.configure(cluster, "")).await else {
+        return;
+    };
+    let agent = start(&cluster.client(1), counter("agent")).await;
+    run(&cluster, "suspend --hibernate --bucket agent").await;
+    let mut reading = None;
+    let id = restore(&mut cluster, async |cluster: &Cluster| {
+        reading = read(&agent).await.ok();
+        run(cluster, "exec agent -- sh -c :>/later").await;
+    })
+    .await;
+    wait_for_output(&cluster, "exec agent -- busybox ls /later", "later").await;
+    let agent = Sandbox::named(&cluster.client(id), "default", "agent");
+    assert_continues(&agent, &reading.expect("the counter has woken")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_names_the_claim_that_was_created_again_since_the_backup() {
+    if !requirements::is_root() {
+        return;
+    }
+    let mut cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    run(&cluster, &format!("run --rm -v rows:/data {BOX} sh -c :>/data/old")).await;
+    restore(&mut cluster, async |cluster: &Cluster| {
+        run(cluster, "delete pvc rows").await;
+        run(cluster, &format!("run --rm -v rows:/data {BOX} sh -c :>/data/new")).await;
+    })
+    .await;
+    follow_advice(&cluster, "volume restore").await;
+    let list = format!("run --rm -v rows-newest:/data {BOX} busybox ls /data");
+    assert_eq!(run(&cluster, &list).await, "new\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_new_disk_gets_claims_and_pods_from_their_snapshots() {
+    if !requirements::is_root() {
+        return;
+    }
+    let mut cluster = containers::cluster(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
+    run(&cluster, "cordon node-2").await;
+    create_workspace(&cluster, "{policy: Recreate, afterSeconds: 5}").await;
+    run(&cluster, &format!("run --rm -v rows:/data {BOX} sh -c :>/data/table")).await;
+    run(&cluster, "volume snapshot rows saved").await;
+    let class = "kind: StorageClass\nmetadata: {name: safe}\nsnapshots: {schedule: '0 0 30 2 *', restoreOnNodeLoss: true}";
+    let claim = "kind: PersistentVolumeClaim\nmetadata: {name: safe}\nspec: {storageClassName: safe, resources: {requests: {storage: 1Mi}}}";
+    super::apply(&super::Bossctl::of(&cluster), &[class, claim]).await;
+    run(&cluster, &format!("run --rm -v safe:/data {BOX} sh -c :>/data/kept")).await;
+    run(&cluster, "volume snapshot safe first").await;
+
+    cluster.kill_node(0);
+    let state = cluster.node_state_dir(0);
+    fs::rename(&state, state.with_extension("lost")).expect("the state directory exists");
+    bossctl::dev::shell_image::preload(cluster.layout()).expect("this machine has a shell");
+    cluster.start_node(0);
+    wait_for_output(&cluster, "events", "RestoredFromSnapshot").await;
+    follow_advice(&cluster, "volume restore --snapshot").await;
+    for (claim, file) in [("safe", "kept\n"), ("rows-restored", "table\n")] {
+        let list = format!("run --rm -v {claim}:/data {BOX} busybox ls /data");
+        assert_eq!(run(&cluster, &list).await, file);
+    }
+    wait_for_output(&cluster, "exec box -- cat /work", "precious").await;
+}

@@ -1,0 +1,78 @@
+//! Lists this node's volumes and pod records for the leader, which looks for the newest copies
+//! after a cluster restore.
+
+use std::{io, time::Duration};
+
+use boss_proto::{
+    recovery::{InventoryItem, PodRecord, Upload, VolumeRecord},
+    streams::Inventory,
+};
+
+use super::NodeClaims;
+use crate::{
+    agent::streams::channels::{Closed, Output},
+    volumes::Volumes,
+};
+
+/// The interval between removals of expired pod records.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// The reason why an inventory is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InventoryError {
+    #[error("cannot read the node's state directory: {0}")]
+    Disk(#[from] io::Error),
+    #[error(transparent)]
+    Closed(#[from] Closed),
+}
+
+impl NodeClaims {
+    /// Sends the inventory to a server.
+    pub(crate) async fn serve_inventory(
+        self,
+        output: Output<Inventory>,
+    ) -> Result<(), InventoryError> {
+        let volumes = self.volumes.clone();
+        for item in self.with_store(move |_| list(&volumes)).await? {
+            output.send(&item).await?;
+        }
+        Ok(())
+    }
+
+    /// Periodically removes the expired records of pods.
+    pub(super) async fn expire_pod_records(&self) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            let volumes = self.volumes.clone();
+            let removed = self.with_store(move |_| volumes.pod_records().remove_expired()).await;
+            if let Err(error) = removed {
+                tracing::warn!(%error, "cannot remove the records of deleted pods");
+            }
+        }
+    }
+}
+
+fn list(volumes: &Volumes) -> io::Result<Vec<InventoryItem>> {
+    let claims = volumes.claims().entries()?.into_iter().map(|entry| {
+        let volume = VolumeRecord {
+            id: entry.id.to_string(),
+            created_ms: volumes.claims().created_ms(&entry.id, entry.is_trashed),
+            namespace_uid: entry.record.namespace_uid,
+            name: entry.record.name,
+            is_trashed: entry.is_trashed,
+        };
+        InventoryItem { volume: Some(volume), pod: None }
+    });
+    let directories = volumes.snapshots().snapshot_directories()?;
+    let mut states: Vec<_> =
+        directories.iter().filter_map(|dir| volumes.snapshots().state(dir).ok()).collect();
+    states.retain(|state| !state.uploaded_pod.is_empty());
+    states.sort_by_key(|state| state.captured.as_ref().map(|captured| captured.captured_at_ms));
+    let pods = volumes.pod_records().list()?.into_iter().map(|record| {
+        let upload = states.iter().rfind(|state| state.uploaded_pod == record.uid).map(|state| {
+            Upload { snapshot_uid: state.snapshot_uid.clone(), captured: state.captured.clone() }
+        });
+        InventoryItem { pod: Some(PodRecord { upload, ..record }), volume: None }
+    });
+    Ok(claims.chain(pods).collect())
+}
