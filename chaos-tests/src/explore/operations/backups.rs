@@ -135,7 +135,7 @@ async fn restore_server(world: &mut World) -> Done {
     let config = directory.join("server.toml");
     let text = fs::read_to_string(&config).expect("the server has a configuration");
     let old_id = text.lines().find(|line| line.starts_with("id = ")).expect("the server has an id");
-    fs::write(&config, text.replacen(old_id, &format!("id = {id}"), 1))
+    fs::write(&config, text.replace(&format!("{old_id}\n"), &format!("id = {id}\n")))
         .expect("the configuration is writable");
     world.cluster.start_server(1);
     world.cluster.wait_for_server(1).await;

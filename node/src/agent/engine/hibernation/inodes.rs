@@ -12,13 +12,20 @@ use boss_proto::{
 use boss_sandbox::{SandboxId, container::RootDevice, inodes};
 
 use super::checkpoint;
-use crate::{agent::{
-    engine::{Engine, pod::Pod},
-    status::{events::Severity, timestamp},
-}, runtime::Runtime};
+use crate::{
+    agent::{
+        engine::{Engine, pod::Pod},
+        status::{events::Severity, timestamp},
+    },
+    runtime::Runtime,
+};
 
 /// Fails if the pod is hibernated because it is idle, and has such a file on a tmpfs.
-pub(super) async fn check_idle(desired: Option<&v1::Pod>, runtime: &dyn Runtime, ids: &[SandboxId]) -> Result<(), String> {
+pub(super) async fn check_idle(
+    desired: Option<&v1::Pod>,
+    runtime: &dyn Runtime,
+    ids: &[SandboxId],
+) -> Result<(), String> {
     let needs_check = |pod: &v1::Pod| {
         report::automatic_cause(pod) == Some(Cause::Idle) && !report::has_consent(pod)
     };
