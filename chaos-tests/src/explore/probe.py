@@ -103,7 +103,7 @@ def serve(name: str, variant: str = "") -> None:
             count += 1
             try:
                 problem = check(count)
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 (any error is a finding)
                 problem = repr(error)
             connection.sendall(json.dumps({"token": token, "count": count, "problem": problem}).encode())
 

@@ -68,7 +68,6 @@ async fn add_webhook(world: &mut World, step: Step) -> Done {
 }
 
 /// Leaves enough room above the threshold of disk pressure for all that sandboxes write themselves.
-#[expect(clippy::unused_async, reason = "operations are async")]
 async fn fill_disks(world: &mut World, _: Step) -> Done {
     let free_bytes = DISK_BYTES / 20 + (25 << 20);
     world.note(format!("fill each node's disk of {DISK_BYTES} bytes until {free_bytes} are free"));
@@ -81,7 +80,6 @@ async fn fill_disks(world: &mut World, _: Step) -> Done {
     Ok(())
 }
 
-#[expect(clippy::unused_async, reason = "operations are async")]
 async fn throttle(world: &mut World, step: Step) -> Done {
     let requests = step.pick(0, &[2, 8]);
     world.note(format!("the bucket answers the next {requests} requests with 503 SlowDown"));
