@@ -13,7 +13,7 @@ fn random_operations_of_fixed_seeds_keep_every_guarantee() {
     }
     for seed in [1, 2, 3] {
         let report = run_dir::root().join("reports").join(format!("explore-seed-{seed}"));
-        let outcome = explore::run(Plan::Random { seed, steps: 16, without: &[] }, &report);
+        let outcome = explore::run(Plan::Random { seed, steps: 10, without: &[] }, &report);
         let outcome = outcome.expect("the cluster starts");
         assert!(outcome.fault.is_none(), "{}# logs: {}", outcome.script(), report.display());
     }

@@ -130,7 +130,7 @@ async fn all_containers_of_a_pod_hibernate_wake_and_move_or_none() {
 async fn no_container_is_saved_if_one_cannot_be(bossctl: &Bossctl) {
     let hibernate = "suspend --hibernate team";
     // The child keeps the descriptor after the command has exited.
-    let hold = |path| format!("exec 3<> {path}; sleep 3600 &> /dev/null & echo $! > /holder");
+    let hold = |path| format!("exec 3<> {path}; sleep 3600 > /dev/null 2>&1 & echo $! > /holder");
     let release = "read pid < /holder; kill $pid; while test -e /proc/$pid; do sleep 0.02; done";
     for container in ["helper", "main"] {
         sh(bossctl, container, &hold("/disk/pipe")).await;

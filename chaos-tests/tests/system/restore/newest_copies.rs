@@ -79,7 +79,7 @@ spec:
     - name: main
       image: localhost/shell
       imagePullPolicy: Never
-      command: [sh, -c, 'until test -e /crash; do sleep 0.1; done']"
+      command: [sh, -c, 'until test -e /dev/crash; do sleep 0.1; done']"
     );
     let bossctl = Bossctl::of(cluster);
     apply(&bossctl, &[&pod]).await;
@@ -127,8 +127,8 @@ async fn a_pod_with_scheduled_snapshots_keeps_its_files_or_gets_them_back() {
     cluster.start_node(0);
     wait_for_output(&cluster, "exec box -- cat /work", "precious").await;
 
-    // The command may end with the container.
-    Bossctl::of(&cluster).run(&["exec", "box", "--", "sh", "-c", ": > /crash"]).await;
+    // The command may end with the container. No snapshot has the files of /dev.
+    Bossctl::of(&cluster).run(&["exec", "box", "--", "sh", "-c", ": > /dev/crash"]).await;
     wait_for_output(&cluster, "events", "SnapshotAvailable").await;
     let has_pruned = async || {
         let listed = run(&cluster, "get storagesnapshots").await;

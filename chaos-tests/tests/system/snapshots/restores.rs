@@ -97,9 +97,9 @@ async fn a_restored_sandbox_keeps_its_capacity_and_its_command_records() {
 
 async fn a_pending_restore_is_exclusive_and_needs_its_snapshot(cluster: &Cluster, fork: &Sandbox) {
     let bossctl = &Bossctl::of(cluster);
-    // The restore stays pending, because this policy rejects the new pod.
+    // The restore stays pending, because this policy rejects the new pod, but not its dry run.
     let policy = "kind: AdmissionPolicy\nmetadata: {name: closed}\nspec: {match: {kinds: [Pod]}, \
-                  validations: [{expression: 'oldObject != null', message: closed}]}";
+                  validations: [{expression: 'oldObject != null || request.dryRun', message: closed}]}";
     apply(bossctl, &[policy]).await;
     let patch = json!({
         "metadata": { "annotations": { RESTORING: fork.uid().unwrap().as_str() } },
