@@ -18,7 +18,7 @@ use boss_base::{backoff::Backoff, clock::Clock};
 use boss_client::{Client, Error};
 use boss_proto::{
     features::Feature,
-    ids::{NodeName, Uid},
+    ids::{Incarnation, NodeName, Uid},
     object::Resource,
     v1,
 };
@@ -80,8 +80,9 @@ pub struct Registration {
     pub identity: AgentIdentity,
     /// Whether a previous agent left running sandboxes in this state directory.
     pub has_sandboxes: bool,
-    /// The number of this agent's claim on the node; `None` before it has one.
-    pub claim: Option<u64>,
+    /// The number of this agent's claim on the node, and the incarnation of the cluster that has
+    /// recorded it; `None` before it has one.
+    pub claim: Option<(u64, Incarnation)>,
     /// Set at the first read of the Node object, for the engine. See
     /// [`claim::is_direct_successor`].
     pub is_state_intact: Arc<OnceLock<bool>>,
@@ -179,14 +180,25 @@ impl Registration {
     /// Updates the Node object, reading it first if `cached` is empty. A successful update fills
     /// `cached`.
     async fn write(&mut self, cached: &mut Option<v1::Node>) -> Result<Uid, WriteError> {
-        let current = match cached.take() {
+        // A cached object from before a restore says nothing about the restored one.
+        let is_current =
+            self.claim.is_none_or(|(_, recorded_in)| recorded_in == self.client.incarnation());
+        let current = match cached.take().filter(|_| is_current) {
             Some(node) => node,
             None => get_or_create(&self.client, &self.name, self.object()).await?,
         };
         // Only the first read counts: a later one may find our own claim, whose response was lost.
         self.is_state_intact.get_or_init(|| claim::is_direct_successor(&current, &self.identity));
-        let claim = match claim::evaluate(&current, &self.identity, self.claim) {
-            ClaimStatus::Held => self.claim.unwrap_or_default(),
+        let incarnation = self.client.incarnation();
+        let held = self.claim.map(|(number, _)| number);
+        let status = match self.claim {
+            Some((number, recorded_in)) if recorded_in != incarnation => {
+                claim::evaluate_after_restore(&current, &self.identity, number)
+            }
+            _ => claim::evaluate(&current, &self.identity, held),
+        };
+        let claim = match status {
+            ClaimStatus::Held => held.unwrap_or_default(),
             ClaimStatus::Free(next) => next,
             ClaimStatus::Taken(machine) => return Err(WriteError::Replaced(Replaced { machine })),
         };
@@ -204,7 +216,7 @@ impl Registration {
             current = self.client.api::<v1::Node>("").update_status(current).await?;
         }
         *cached = Some(current);
-        self.claim = Some(claim);
+        self.claim = Some((claim, incarnation));
         Ok(uid)
     }
 

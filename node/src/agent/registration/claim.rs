@@ -44,6 +44,21 @@ pub fn evaluate(node: &v1::Node, identity: &AgentIdentity, held_claim: Option<u6
     }
 }
 
+/// Like [`evaluate`], if the cluster was restored since this process made its claim. The backup then
+/// has an earlier claim, which may be from another boot or disk.
+#[must_use]
+pub fn evaluate_after_restore(
+    node: &v1::Node,
+    identity: &AgentIdentity,
+    held_claim: u64,
+) -> ClaimStatus {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    if info.is_some_and(|info| info.claim < held_claim) {
+        return ClaimStatus::Free(held_claim);
+    }
+    evaluate(node, identity, Some(held_claim))
+}
+
 /// Whether the node's last agent used this state directory in this boot of the machine. If so, no
 /// state was lost: a sandbox that is not in the directory was never started.
 #[must_use]
@@ -138,6 +153,15 @@ mod tests {
             assert!(!is_direct_successor(&claimed("True"), &other));
         }
         assert!(!is_direct_successor(&v1::Node::default(), &identity("s", "b")));
+    }
+
+    #[test]
+    fn a_claim_outranks_the_earlier_ones_of_a_restored_backup() {
+        let after_restore = |agent, held| evaluate_after_restore(&claimed("True"), &agent, held);
+        assert_eq!(after_restore(identity("s", "rebooted"), 4), ClaimStatus::Free(4));
+        assert_eq!(after_restore(identity("new-disk", "rebooted"), 9), ClaimStatus::Free(9));
+        assert_eq!(after_restore(identity("s", "b"), 3), ClaimStatus::Held);
+        assert_eq!(after_restore(identity("copy", "b"), 2), taken());
     }
 
     #[test]
