@@ -21,7 +21,7 @@ use boss_proto::{
 use boss_raft::state::View;
 use tokio::sync::Notify;
 
-pub(crate) use self::backup::snapshot_uids;
+pub(crate) use self::backup::{BackupKind, snapshot_uids};
 use crate::{admission::SYSTEM_NAMESPACE, error::Error, metric_definitions, sealing::Sealer};
 
 /// The entry of a data key's Secret that holds the key.
@@ -49,7 +49,10 @@ struct StorageInner {
 struct StorageState {
     probe_problem: Option<String>,
     backup_problem: Option<String>,
+    /// The time of the last regular backup.
     last_backup_ms: Option<u64>,
+    backed_up_revision: u64,
+    restore_warning: Option<String>,
     /// The running uploads of pod snapshots. Each holds the name of its namespace.
     uploads: Vec<Weak<str>>,
 }

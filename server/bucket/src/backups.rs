@@ -38,6 +38,9 @@ pub struct Backup {
     pub key_id: String,
     /// The uids of the snapshots in the registry, whose data must stay in the bucket.
     pub snapshots: BTreeSet<String>,
+    /// Set for an interim backup, which the next backup of this incarnation replaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interim_of: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -124,6 +127,23 @@ impl Bucket {
             let directory = format!("{DIRECTORY}/{name}");
             self.delete(&directory, vec![MANIFEST.to_owned()]).await?;
             self.delete(&directory, files).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the interim backups of an incarnation that directly precede `newest`.
+    pub async fn prune_interim_backups(&self, incarnation: u64, newest: &str) -> Result<(), Error> {
+        for name in self.backups().await?.iter().rev().filter(|name| name.as_str() < newest) {
+            let Manifest { backup, parts, .. } = match self.manifest(name).await {
+                Err(error) if error.is_data_loss() => break,
+                manifest => manifest?,
+            };
+            if backup.interim_of != Some(incarnation) {
+                break;
+            }
+            let directory = join(DIRECTORY, name)?;
+            self.delete(&directory, vec![MANIFEST.to_owned()]).await?;
+            self.delete(&directory, parts).await?;
         }
         Ok(())
     }

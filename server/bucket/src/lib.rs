@@ -7,6 +7,7 @@
 //! | `namespaces/NAMESPACE/objects/NAME` | encrypted data; a name is never used twice |
 //! | `namespaces/NAMESPACE/references/UID` | the names of the objects that a snapshot needs |
 //! | `incarnations/N`, `orphans/N` | the registry that owns the bucket, and the snapshots that it did not know |
+//! | `restores/REVISION-N` | empty: the order in which restored registries have adopted the bucket |
 //! | `probes/ID` | written by each server to check its access |
 
 pub mod backups;
@@ -20,4 +21,6 @@ mod settings;
 mod signing;
 mod transport;
 
-pub use self::{client::Bucket, error::Error, repository::Repository, settings::Settings};
+pub use self::{
+    client::Bucket, error::Error, ownership::Owner, repository::Repository, settings::Settings,
+};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use boss_base::{clock::Clock, files::AsyncFile};
-use boss_bucket::{Error, backups::Backup, parts::PART_BYTES};
+use boss_bucket::{Bucket, Error, Owner, backups::Backup, parts::PART_BYTES};
 use boss_proto::{key::Key, kind::Kind, v1::BackupResponse};
 use boss_raft::{Handle, state::View};
 use futures_util::{StreamExt, stream};
@@ -14,24 +14,37 @@ use crate::{admission::SYSTEM_NAMESPACE, metric_definitions, sealing};
 /// The kinds that may have data in the bucket.
 const SNAPSHOT_KINDS: [Kind; 2] = [Kind::PodSnapshot, Kind::StorageSnapshot];
 
+/// How long a backup is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BackupKind {
+    /// It counts toward the retention, and delays the next scheduled one.
+    Regular,
+    /// The next backup replaces it.
+    Interim,
+}
+
 impl Storage {
     /// Writes a backup, and then deletes those beyond the retention.
     pub(crate) async fn back_up(
         &self,
+        kind: BackupKind,
         raft: &Handle,
         clock: &dyn Clock,
     ) -> Result<BackupResponse, Error> {
         self.bucket()?;
         let _maintenance = self.lock_maintenance().await;
-        let result = Box::pin(self.write_backup(raft, clock)).await;
+        let result = Box::pin(self.write_backup(kind, raft, clock)).await;
         self.state().backup_problem =
             result.as_ref().err().map(|error| format!("the last backup failed: {error}"));
-        self.0.backup_attempted.notify_one();
+        if kind == BackupKind::Regular {
+            self.0.backup_attempted.notify_one();
+        }
         result
     }
 
     async fn write_backup(
         &self,
+        kind: BackupKind,
         raft: &Handle,
         clock: &dyn Clock,
     ) -> Result<BackupResponse, Error> {
@@ -51,16 +64,25 @@ impl Storage {
             snapshots.extend(events.map(|event| event.record.metadata().uid.clone()));
         }
         snapshots.extend(snapshot_uids(&after, None));
+        let incarnation = after.incarnation().0;
         drop((before, after));
         let created_ms = clock.unix_millis();
         let revision = snapshot.revision.0;
-        let backup = Backup { created_ms, revision, bytes: snapshot.bytes, key_id, snapshots };
+        let interim_of = (kind == BackupKind::Interim).then_some(incarnation);
+        let bytes = snapshot.bytes;
+        let backup = Backup { created_ms, revision, bytes, key_id, snapshots, interim_of };
         let chunks = stream::try_unfold(snapshot.file, next_chunk).boxed();
         let name = bucket.write_backup(backup, &self.0.sealer.keys(), chunks).await?;
-        tracing::info!(name, revision, "wrote a backup to the bucket");
-        self.set_last_backup(created_ms);
-        let keep = self.settings().map_or(usize::MAX, |settings| settings.backups_kept);
-        bucket.prune_backups(keep, &name, created_ms).await?;
+        tracing::info!(name, revision, ?kind, "wrote a backup to the bucket");
+        self.set_backed_up_revision(revision);
+        if kind == BackupKind::Regular {
+            self.set_last_backup(created_ms);
+        }
+        bucket.prune_interim_backups(incarnation, &name).await?;
+        if kind == BackupKind::Regular {
+            let keep = self.settings().map_or(usize::MAX, |settings| settings.backups_kept);
+            bucket.prune_backups(keep, &name, created_ms).await?;
+        }
         Ok(BackupResponse { name, revision })
     }
 
@@ -71,15 +93,19 @@ impl Storage {
         // Unlike the cluster id, this uid tells a restored registry from one initialized anew.
         let system = view.get(&Key::cluster(Kind::Namespace, SYSTEM_NAMESPACE));
         let system = system.ok_or_else(|| Error::Other("the cluster is starting".to_owned()))?;
-        let registry_id = &system.metadata().uid;
-        let incarnation = view.incarnation().0;
-        if !bucket.is_adopted(incarnation, registry_id).await? {
+        let owner = Owner {
+            registry_id: &system.metadata().uid,
+            incarnation: view.incarnation().0,
+            revision: view.revision().0,
+        };
+        if !bucket.is_adopted(owner).await? {
             let known = snapshot_uids(view, None);
-            if let Some(list) = bucket.adopt(incarnation, registry_id, &known).await? {
+            if let Some(list) = bucket.adopt(owner, &known).await? {
                 tracing::warn!(
                     list,
                     "the bucket has snapshots that the registry does not know; they are kept until their list is deleted"
                 );
+                self.state().restore_warning = later_backup(bucket, &known).await?;
             }
         }
         Ok(())
@@ -105,12 +131,38 @@ impl Storage {
         metrics::gauge!(metric_definitions::BACKUP_TIMESTAMP).set(seconds);
     }
 
+    /// The revision of the newest backup, of either kind.
+    pub(crate) fn backed_up_revision(&self) -> u64 {
+        self.state().backed_up_revision
+    }
+
+    pub(crate) fn set_backed_up_revision(&self, revision: u64) {
+        self.state().backed_up_revision = revision;
+    }
+
+    /// Returns, once, the warning that the bucket has a later backup than the restored one.
+    pub(crate) fn take_restore_warning(&self) -> Option<String> {
+        self.state().restore_warning.take()
+    }
+
     /// Forgets the results of backups in earlier terms.
     pub(crate) fn forget_backups(&self) {
         let mut state = self.state();
         state.last_backup_ms = None;
         state.backup_problem = None;
     }
+}
+
+/// Returns a warning if the newest backup has snapshots that the restored registry lacks.
+async fn later_backup(bucket: &Bucket, known: &BTreeSet<String>) -> Result<Option<String>, Error> {
+    let Some(name) = bucket.backups().await?.pop() else { return Ok(None) };
+    let Ok(backup) = bucket.describe_backup(&name).await else { return Ok(None) };
+    Ok((!backup.snapshots.is_subset(known)).then(|| {
+        format!(
+            "the bucket has snapshots or hibernated sandboxes that the restored backup lacks: to get them, \
+             restore the file that `bossctl cluster snapshot fetch newest.snapshot --backup {name}` writes"
+        )
+    }))
 }
 
 /// Returns the uids of the snapshots in a namespace, or in all.

@@ -40,7 +40,11 @@ impl Members {
     }
 
     pub(crate) async fn back_up(&self) -> Result<v1::BackupResponse, Error> {
-        let result = self.0.storage.back_up(&self.0.raft, &*self.0.clock).await;
+        let result = self
+            .0
+            .storage
+            .back_up(crate::bucket::BackupKind::Regular, &self.0.raft, &*self.0.clock)
+            .await;
         // Avoid `Unavailable`, which a client would retry for as long as a backup may take.
         result.map_err(|error| Error::Precondition(error.to_string()))
     }

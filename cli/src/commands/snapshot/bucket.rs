@@ -33,7 +33,7 @@ pub(super) async fn back_up(session: &Session) -> Result<Exit, Failure> {
 pub(super) async fn list(config: &Path) -> Result<Exit, Failure> {
     let (bucket, _) = open(config)?;
     let failed = |error: Error| Failure::new(Exit::Failed, "cannot list the backups", error);
-    let mut text = format!("{:<22}{:<22}{:<12}{:<12}KEY\n", "NAME", "TIME", "REVISION", "BYTES");
+    let mut text = format!("{:<22}{:<22}{:<18}{:<12}KEY\n", "NAME", "TIME", "REVISION", "BYTES");
     for name in bucket.backups().await.map_err(failed)? {
         let backup = match bucket.describe_backup(&name).await {
             Err(error) if error.is_data_loss() => {
@@ -44,7 +44,8 @@ pub(super) async fn list(config: &Path) -> Result<Exit, Failure> {
         };
         let time = output::rfc3339(i64::try_from(backup.created_ms / 1_000).unwrap_or(i64::MAX));
         let key = output::clean(&backup.key_id);
-        text += &format!("{name:<22}{time:<22}{:<12}{:<12}{key}\n", backup.revision, backup.bytes);
+        text +=
+            &format!("{name:<22}{time:<22}{:<17} {:<11} {key}\n", backup.revision, backup.bytes);
     }
     terminal::print(&text);
     Ok(Exit::Ok)

@@ -2,6 +2,7 @@
 //! when an older one stops protecting its snapshots.
 
 mod collection;
+mod interim;
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,13 +10,19 @@ use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind};
 use boss_raft::{Handle, state::View};
 
-use self::collection::Collector;
+use self::{
+    collection::Collector,
+    interim::{Budget, Due},
+};
+use super::node_health::reference;
 use crate::{
     admission::SYSTEM_NAMESPACE,
-    bucket::Storage,
+    bucket::{BackupKind, Storage},
     controllers::{
         ControllerContext,
         driver::{Controller, Error, NextRun},
+        events::{EventType, NewEvent, Recorder},
+        leader::Changes,
     },
     sealing,
 };
@@ -33,7 +40,10 @@ pub(crate) struct BucketMaintenance {
     storage: Storage,
     handle: Handle,
     clock: Arc<dyn Clock>,
+    events: Recorder,
+    changes: Changes,
     collector: Collector,
+    interim_budget: Budget,
     /// The monotonic time until which a new cluster may lack what a backup needs.
     startup_deadline: Duration,
     /// The monotonic time before which no backup is attempted.
@@ -48,6 +58,9 @@ impl BucketMaintenance {
         let storage = context.sessions.storage().clone();
         storage.forget_backups();
         Self {
+            events: context.events,
+            changes: context.leader.changes(&[Kind::StorageSnapshot, Kind::PodSnapshot]),
+            interim_budget: Budget::default(),
             collector: Collector::new(context.leader, storage.clone()),
             storage,
             handle: context.handle,
@@ -58,30 +71,65 @@ impl BucketMaintenance {
         }
     }
 
-    async fn back_up_if_due(&mut self, interval: Duration) {
-        if self.clock.monotonic() < self.retry_at {
-            return;
+    /// Writes the backup that is due, and returns when to look again.
+    async fn back_up_if_due(&mut self, interval: Duration) -> Duration {
+        let started = self.clock.monotonic();
+        if started < self.retry_at {
+            return POLL_INTERVAL;
         }
         // If this fails, the backup fails too, and reports why.
-        if self.storage.last_backup_ms().is_none()
-            && let Ok(Some(created_ms)) = self.newest_backup_ms().await
-        {
-            self.storage.set_last_backup(created_ms);
+        if self.storage.last_backup_ms().is_none() {
+            Box::pin(self.read_last_backups()).await.ok();
         }
         let age = |created_ms| Duration::from_millis(self.clock.unix_millis().abs_diff(created_ms));
-        if self.storage.last_backup_ms().is_some_and(|created_ms| age(created_ms) < interval) {
-            return;
-        }
-        if let Err(error) = self.storage.back_up(&self.handle, &*self.clock).await {
-            tracing::warn!(%error, "the scheduled backup failed");
+        let kind = if self.storage.last_backup_ms().is_none_or(|last_ms| age(last_ms) >= interval) {
+            BackupKind::Regular
+        } else if !self.interim_budget.allows(started) {
+            return POLL_INTERVAL;
+        } else {
+            match interim::due(&self.handle.view(), self.storage.backed_up_revision()) {
+                Due::Now => BackupKind::Interim,
+                Due::Soon => return POLL_INTERVAL / 20,
+                Due::No => return POLL_INTERVAL,
+            }
+        };
+        if let Err(error) = self.storage.back_up(kind, &self.handle, &*self.clock).await {
+            tracing::warn!(%error, ?kind, "the scheduled backup failed");
             self.retry_at = self.clock.monotonic() + interval.min(RETRY_INTERVAL);
+        } else if kind == BackupKind::Interim {
+            self.interim_budget.spend(started, self.clock.monotonic());
         }
+        POLL_INTERVAL
     }
 
-    async fn newest_backup_ms(&self) -> Result<Option<u64>, boss_bucket::Error> {
+    /// Finds the backups of earlier leaders.
+    async fn read_last_backups(&self) -> Result<(), boss_bucket::Error> {
         let bucket = self.storage.bucket()?;
-        let Some(name) = bucket.backups().await?.pop() else { return Ok(None) };
-        Ok(Some(bucket.describe_backup(&name).await?.created_ms))
+        for (index, name) in bucket.backups().await?.iter().rev().enumerate() {
+            let backup = bucket.describe_backup(name).await?;
+            if index == 0 {
+                self.storage.set_backed_up_revision(backup.revision);
+            }
+            if backup.interim_of.is_none() {
+                self.storage.set_last_backup(backup.created_ms);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn warn_about_later_backup(&self) {
+        let view = self.handle.view();
+        let system = view.get(&Key::cluster(Kind::Namespace, SYSTEM_NAMESPACE));
+        if let Some((system, message)) = system.zip(self.storage.take_restore_warning()) {
+            self.events.record(NewEvent {
+                involved_object: reference(system),
+                source: "recovery",
+                reason: "NewerBackup",
+                message,
+                event_type: EventType::Warning,
+            });
+        }
     }
 }
 
@@ -99,9 +147,10 @@ impl Controller for BucketMaintenance {
         if self.clock.monotonic() < self.startup_deadline && !is_bootstrapped(&self.handle.view()) {
             return Ok(NextRun::Within(POLL_INTERVAL / 4));
         }
-        if let Some(interval) = backup_interval {
-            Box::pin(self.back_up_if_due(interval)).await;
-        }
+        let delay = match backup_interval {
+            Some(interval) => Box::pin(self.back_up_if_due(interval)).await,
+            None => POLL_INTERVAL,
+        };
         let is_due = self.clock.monotonic() >= self.collect_at;
         if is_due {
             self.collect_at = self.clock.monotonic() + COLLECTION_INTERVAL;
@@ -109,11 +158,15 @@ impl Controller for BucketMaintenance {
         if let Err(error) = Box::pin(self.collector.run(is_due)).await {
             tracing::warn!(%error, "garbage collection of the bucket failed");
         }
-        Ok(NextRun::Within(POLL_INTERVAL))
+        self.warn_about_later_backup();
+        Ok(NextRun::Within(delay))
     }
 
     async fn changed(&mut self) {
-        self.storage.backup_attempted().await;
-        self.collect_at = self.clock.monotonic();
+        tokio::select! {
+            biased;
+            () = self.storage.backup_attempted() => self.collect_at = self.clock.monotonic(),
+            () = self.changes.next(), if self.storage.settings().is_some() => {}
+        }
     }
 }

@@ -22,8 +22,9 @@ use boss_raft::{
     state::{EventKind, Outcome, Record, Rejection, View},
 };
 
+pub(in crate::controllers) use self::copies::FOR_POD;
+pub(super) use self::hibernation::hibernate_victim;
 use self::plan::{Note, Step};
-pub(super) use self::{copies::FOR_POD, hibernation::hibernate_victim};
 use super::{lifetimes::transfer_dependents, timers::Timers};
 use crate::{
     admission::Refusal,

@@ -195,14 +195,14 @@ impl Mark {
 }
 
 /// Returns the phase of a StorageSnapshot whose location is the bucket.
-fn phase_in_bucket(record: &Record) -> Option<Phase> {
+pub(super) fn phase_in_bucket(record: &Record) -> Option<Phase> {
     let snapshot = StorageSnapshot::from_object(&record.object)?;
     (Location::of(snapshot) == Location::Bucket && target_node(snapshot).is_none())
         .then(|| Phase::of(snapshot))
 }
 
 /// Lists the pod snapshots that have a copy in the bucket.
-fn in_bucket<'v>(
+pub(super) fn in_bucket<'v>(
     view: &'v View,
     namespace: Option<&'v str>,
 ) -> impl Iterator<Item = &'v Arc<Record>> {
