@@ -123,6 +123,21 @@ impl Client {
         (Self::new(shared, self.deadlines()), warnings)
     }
 
+    /// Like [`Client::collect_warnings`], but the warnings are also passed to
+    /// [`Config::on_warning`](crate::Config::on_warning).
+    #[must_use]
+    pub fn copy_warnings(&self) -> (Self, Warnings) {
+        let warnings = Warnings::default();
+        let (collector, original) = (warnings.clone(), self.shared().on_warning.clone());
+        let on_warning = move |warning: &str| {
+            collector.add(warning);
+            original.iter().for_each(|original| original(warning));
+        };
+        let shared =
+            ClientState { on_warning: Some(Arc::new(on_warning)), ..self.shared().clone() };
+        (Self::new(shared, self.deadlines()), warnings)
+    }
+
     /// Returns a client whose requests continue a trace, including those of its sandboxes.
     /// `traceparent` is a W3C trace context; an invalid one is ignored.
     #[must_use]

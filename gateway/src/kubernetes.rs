@@ -40,6 +40,7 @@ use http::{Method, Request, Response, StatusCode, request::Parts};
 use tokio::sync::Semaphore;
 
 pub use self::custom::Catalog;
+pub(crate) use self::response::add_warnings;
 use self::{
     export_cache::ExportCache,
     request::{ApiRequest, Params},

@@ -189,7 +189,7 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     reporter.start(client.clone(), Arc::clone(&start.clock), &tasks);
     let events =
         Events::start(client.clone(), &start.config.name, Arc::clone(&start.clock), &tasks);
-    status::image_events::start(&images, &client, &start.config.name, &events, &tasks);
+    status::image_events::start(&images, &events, &tasks);
     let (token_location, alternate_root) = token_locations(&start);
     let accounts_root = token_location.root.clone();
     let accounts = Accounts::start(identity::service_accounts::Settings {

@@ -268,6 +268,13 @@ pub fn required_feature(pod: &Pod) -> Feature {
     }
 }
 
+/// Whether a container or a sidecar mounts the volume. A wake does without those of init containers.
+#[must_use]
+pub fn is_mounted_after_wake(spec: &PodSpec, volume: &str) -> bool {
+    let mut mounts = running_containers(spec).flat_map(|container| &container.volume_mounts);
+    mounts.any(|mount| mount.name == volume)
+}
+
 fn running_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     let is_sidecar = |container: &&Container| !container.restart_policy.is_empty();
     spec.containers.iter().chain(spec.init_containers.iter().filter(is_sidecar))

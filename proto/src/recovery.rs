@@ -35,6 +35,9 @@ pub struct InventoryItem {
     /// Set for the directory of a claim.
     #[prost(message, optional, tag = "2")]
     pub volume: Option<VolumeRecord>,
+    /// Set for a snapshot of a claim that the node has uploaded to the bucket.
+    #[prost(message, optional, tag = "3")]
+    pub upload: Option<Upload>,
 }
 
 /// A node's record of a pod that has replaced another one, or that hibernates into the bucket.
@@ -84,6 +87,9 @@ pub struct Upload {
     /// The result of its capture.
     #[prost(message, optional, tag = "2")]
     pub captured: Option<CapturedStorage>,
+    /// The uid of its claim. Empty for the snapshot of a pod.
+    #[prost(string, tag = "3")]
+    pub claim_uid: String,
 }
 
 /// A directory with the files of a claim.
@@ -104,4 +110,10 @@ pub struct VolumeRecord {
     /// When the directory was created on the node, in milliseconds since the epoch.
     #[prost(uint64, tag = "5")]
     pub created_ms: u64,
+    /// The claim's namespace.
+    #[prost(string, tag = "6")]
+    pub namespace: String,
+    /// Whether the claim was deleted, or has left the node.
+    #[prost(bool, tag = "7")]
+    pub is_released: bool,
 }

@@ -77,11 +77,15 @@ struct RestRequest {
 
 pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
     let (parts, body) = request.into_parts();
-    let reply = match api.authenticate(&parts).await {
-        Ok(caller) => dispatch(&RestRequest { api, caller, parts }, body).await,
-        Err(error) => Err(error.into()),
+    let caller = match api.authenticate(&parts).await {
+        Ok(caller) => caller,
+        Err(error) => return Problem::from(error).into_response(),
     };
-    reply.unwrap_or_else(Problem::into_response)
+    let (client, warnings) = caller.client.copy_warnings();
+    let call = RestRequest { api, caller: Caller { client, ..caller }, parts };
+    let mut response = dispatch(&call, body).await.unwrap_or_else(Problem::into_response);
+    crate::kubernetes::add_warnings(&mut response, warnings.take().into_iter());
+    response
 }
 
 async fn dispatch(call: &RestRequest, body: Body) -> Reply {

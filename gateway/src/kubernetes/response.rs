@@ -61,7 +61,7 @@ pub(super) fn time(unix_seconds: i64) -> Value {
     time.map(|time| time.to_rfc3339_opts(SecondsFormat::Secs, true)).into()
 }
 
-pub(super) fn add_warnings(response: &mut Response<Body>, warnings: impl Iterator<Item = String>) {
+pub(crate) fn add_warnings(response: &mut Response<Body>, warnings: impl Iterator<Item = String>) {
     let mut bytes = 0;
     for warning in warnings {
         let text = warning.strip_prefix(FIELDS_PREFIX).unwrap_or(&warning);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use boss_base::clock::SystemClock;
 use boss_proto::{ids::Uid, intent::Reason};
-use boss_sandbox::{SandboxId, checkpoint};
+use boss_sandbox::checkpoint;
 
 use super::{VOLUMES_DIR, freezes::Freeze, sandbox::Sandbox, sandbox_index::SandboxIndex};
 use crate::runtime::{Error, Paused, monitored::container_root};
@@ -50,8 +50,7 @@ impl SandboxIndex {
             let sandboxes = entry.imported.iter().chain(&entry.attempts).filter(has_files);
             let mut latest: BTreeMap<&str, &Sandbox> =
                 sandboxes.map(|sandbox| (&*sandbox.container, sandbox)).collect();
-            let created = entry.imported.iter().find(|held| held.id.attempt == SandboxId::CREATED);
-            let main = created.map_or(&entry.main, |created| &created.container);
+            let main = entry.imported_files("").map_or(&entry.main, |created| &created.container);
             let sandbox = latest.remove(main.as_str()).ok_or_else(no_files)?.clone();
             let mut roots = sandbox.runtime.export(&sandbox.id)?;
             for (container, other) in latest {

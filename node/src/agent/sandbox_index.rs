@@ -81,6 +81,14 @@ impl PodEntry {
         self.attempts.iter().filter(move |sandbox| sandbox.container == name)
     }
 
+    /// The sandbox that holds a container's files and log from another node.
+    pub(crate) fn imported_files(&self, container: &str) -> Option<&Sandbox> {
+        self.imported.iter().find(|sandbox| match container {
+            "" => sandbox.id.attempt == SandboxId::CREATED,
+            name => sandbox.container == name,
+        })
+    }
+
     /// Whether the container will not run again.
     pub(crate) fn has_finished(&self, container: &str) -> bool {
         let name = if container.is_empty() { &self.main } else { container };

@@ -172,7 +172,7 @@ impl PodVolumes {
             allocatable: self.0.settings.allocatable,
         };
         let sources = contents::Sources { pod, node, fetched, tokens: &tokens, claims: &claims };
-        let mut contents = contents::resolve_all(&sources)?;
+        let mut contents = contents::resolve_all(&sources, start)?;
         if automounts_token(pod) {
             contents.push((ACCOUNT_VOLUME.to_owned(), self.account(pod, start).await?));
         }

@@ -175,7 +175,9 @@ impl Monitored {
 
     async fn prepare_sandbox(&self, spec: &Spec, resources: &Resources) -> Result<(), Error> {
         let dir = self.owned_dir(&spec.id)?;
-        if files::read::<Plan>(&dir, files::PLAN).map_err(create_failed)?.is_none() {
+        // The plan of an import has no root file system yet, which access to its files needs.
+        let is_import = is_imported(&dir);
+        if is_import || files::read::<Plan>(&dir, files::PLAN).map_err(create_failed)?.is_none() {
             self.warn_of_unenforced_limits(spec);
             let has_pod_dir = dir.parent().is_some_and(Path::exists);
             if spec.id.attempt > 1 && !has_pod_dir {
@@ -188,6 +190,11 @@ impl Monitored {
                 .image
                 .as_ref()
                 .and_then(|image| image_ref(spec, image.digest.to_string()));
+            if is_import {
+                plan.cgroups.clear();
+                // Without a plan, the next agent would remove the files.
+                return files::write(&dir, files::PLAN, &plan).map_err(create_failed);
+            }
             files::write_without_sync(&dir, files::PLAN, &plan).map_err(create_failed)?;
         }
         retained_files::inherit_files(&*self.provider, spec, &dir).map_err(create_failed)

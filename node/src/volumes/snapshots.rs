@@ -48,6 +48,9 @@ pub(crate) struct State {
     /// The uid of the source, if it is a pod whose memory was uploaded to the bucket.
     #[prost(string, tag = "7")]
     pub(crate) uploaded_pod: String,
+    /// The uid of the source, if it is a claim that was uploaded to the bucket.
+    #[prost(string, tag = "8")]
+    pub(crate) uploaded_claim: String,
 }
 
 /// The store of snapshots and staging directories.

@@ -94,7 +94,8 @@ impl AdmissionContext<'_> {
         defaults::fill(&mut object);
         Limits::for_key(self.view, key).fill_changed(old, &mut object);
         self.apply_mutating_policies(verb, key, &mut object, stored, &mut report)?;
-        if self.apply_mutating_webhooks(verb, key, &mut object, old)? {
+        let is_mutable = !(request.is_create && self.continues_processes(&object));
+        if is_mutable && self.apply_mutating_webhooks(verb, key, &mut object, old)? {
             self.check_supported_fields(&mut object)?;
             Limits::for_key(self.view, key).fill_changed(old, &mut object);
             metadata::recheck(&object, &mut report);

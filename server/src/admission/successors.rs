@@ -1,5 +1,6 @@
 //! Admits the successor of a pod together with the reset or the restore that requests it. Otherwise
-//! the leader would retry a denied successor, and replace the pod whenever the denial ends.
+//! the leader would retry a denied successor, and replace the pod whenever the denial ends. Also
+//! recognizes the successors that mutating webhooks must not change.
 
 use boss_proto::{
     object::Resource,
@@ -14,8 +15,19 @@ use crate::{
 
 /// The controller that creates the successor.
 const CONTROLLER: &str = "lifetimes";
+/// The controller that creates the successors of moves, and of hibernations into the bucket.
+const MOVES_CONTROLLER: &str = "moves";
 
 impl AdmissionContext<'_> {
+    /// Whether the leader creates this pod to continue an admitted one from saved state. With another
+    /// container or mount, no node could restore that.
+    pub(super) fn continues_processes(&self, object: &Object) -> bool {
+        let Some(pod) = Pod::from_object(object) else { return false };
+        let get = |key: &_| self.view.get(key).map(|record| &*record.object);
+        self.identity.is_controller(MOVES_CONTROLLER)
+            || (self.identity.is_controller(CONTROLLER) && derived_pod::restores_memory(pod, get))
+    }
+
     /// Fails if the update requests a successor that admission refuses.
     pub(super) fn check_successor(
         &self,

@@ -15,6 +15,9 @@ use boss_raft::state::{
 
 use super::{Error, Scope};
 
+/// Precedes the name of a controller in its user name.
+const CONTROLLER_PREFIX: &str = "system:controller:";
+
 /// An authenticated caller, with the details of its credential.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Identity {
@@ -99,7 +102,7 @@ impl Identity {
     /// its writes as to a user's.
     #[must_use]
     pub(crate) fn for_controller(name: &str) -> Self {
-        let username = format!("system:controller:{name}");
+        let username = format!("{CONTROLLER_PREFIX}{name}");
         Self {
             uid: username.clone(),
             username,
@@ -115,6 +118,11 @@ impl Identity {
             scope: None,
             credential: Credential::default(),
         }
+    }
+
+    /// Whether this is the identity of the named controller.
+    pub(crate) fn is_controller(&self, name: &str) -> bool {
+        self.role == Role::Controller && self.username.strip_prefix(CONTROLLER_PREFIX) == Some(name)
     }
 
     /// Returns the part of the identity that is recorded in the Raft log.

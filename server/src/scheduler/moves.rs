@@ -137,10 +137,16 @@ fn best_target(
     let assigned = cluster.take_pod(&record.key);
     let constraints = InterPodConstraints::for_pod(cluster, record, spec);
     let own = cluster.candidate(&NodeName::new(spec.node_name.as_str()));
+    let checkpoint = Checkpoint::of_hibernation(pod, own.map(|own| own.node));
+    let checkpoint = if hibernation::run_state(pod) == Some(RunState::Stopped) {
+        // An agent without the feature would take in the files of only one container.
+        (spec.containers.len() > 1).then(|| Checkpoint { requirements: Vec::new(), ..checkpoint })
+    } else {
+        Some(checkpoint)
+    };
     let evaluator = Evaluator {
         claims: cluster.claims.as_unbound(record),
-        checkpoint: (hibernation::run_state(pod) != Some(RunState::Stopped))
-            .then(|| Checkpoint::of_hibernation(pod, own.map(|own| own.node))),
+        checkpoint,
         ..Evaluator::new(cluster, record, spec, &constraints)
     };
     let mut best = None;

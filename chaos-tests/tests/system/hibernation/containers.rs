@@ -24,7 +24,7 @@ spec:
   - name: setup
     image: localhost/shell
     imagePullPolicy: Never
-    command: [sh, -c, 'echo ran >> /disk/setup; busybox mkfifo /disk/pipe']
+    command: [sh, -c, 'echo ran >> /disk/setup; test -p /disk/pipe || busybox mkfifo /disk/pipe']
     volumeMounts: [{name: disk, mountPath: /disk}]
   - name: proxy
     restartPolicy: Always
@@ -125,6 +125,15 @@ async fn all_containers_of_a_pod_hibernate_wake_and_move_or_none() {
     let status = team.pod().await.unwrap().status.unwrap();
     let mut containers = status.container_statuses.iter().chain(&status.init_container_statuses);
     assert!(containers.all(|container| container.restart_count == 0), "{status:?}");
+
+    // Each container adds an ID to its own file at each start.
+    for verb in ["stop", "move", "start"] {
+        bossctl.succeed(&[verb, "team"]).await;
+    }
+    team.wait_ready(WAIT_TIMEOUT).await.unwrap();
+    for (container, id) in CONTAINERS.into_iter().zip(ids) {
+        assert!(sh(&bossctl, container, "cat /id").await.starts_with(&id), "{container}");
+    }
 }
 
 async fn no_container_is_saved_if_one_cannot_be(bossctl: &Bossctl) {
@@ -172,6 +181,34 @@ mod long {
     use boss_chaos_tests::bucket::Bucket;
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_shared_volume_in_memory_that_no_container_has_room_for_is_not_saved() {
+        let Some(cluster) = cluster(Spec::default(), |_| ()).await else { return };
+        let bossctl = Bossctl::of(&cluster);
+        let container = |name| {
+            format!(
+                "{{name: {name}, image: localhost/shell, imagePullPolicy: Never, init: true, command: [sleep, '600'], \
+                 volumeMounts: [{{name: memory, mountPath: /memory}}], resources: {{limits: {{memory: 48Mi}}}}}}"
+            )
+        };
+        let pod = format!(
+            "kind: Pod\nmetadata: {{name: team}}\nspec: {{terminationGracePeriodSeconds: 0, \
+             volumes: [{{name: memory, emptyDir: {{medium: Memory}}}}], containers: [{}, {}]}}",
+            container("main"),
+            container("helper")
+        );
+        apply(&bossctl, &[&pod]).await;
+        cluster.wait_for_phase("team", "Running").await;
+        for name in ["main", "helper"] {
+            sh(&bossctl, name, &format!("busybox head -c 30000000 /dev/zero > /memory/{name}"))
+                .await;
+        }
+        assert_fails(&bossctl, "suspend --hibernate team", "memory limit of 48 MiB").await;
+        sh(&bossctl, "main", "busybox rm /memory/main").await;
+        bossctl.succeed(&["suspend", "--hibernate", "team"]).await;
+        assert_eq!(sh(&bossctl, "main", "busybox wc -c < /memory/helper").await, "30000000\n");
+    }
 
     async fn restart_agents(cluster: &mut Cluster) {
         for node in 0..2 {

@@ -6,7 +6,9 @@ use boss_chaos_tests::{
     moves::counter,
     requirements,
     snapshots::shell,
+    wait,
 };
+use boss_proto::v1;
 
 use super::{node_of, wait_until_no_snapshot_is_left, with_claim};
 use crate::{containers, hibernation::start};
@@ -18,7 +20,9 @@ async fn a_stopped_pod_moves_with_its_files_and_stays_stopped() {
     }
     let cluster = containers::cluster(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
-    let sandbox = start(&cluster.client(1), with_claim(&cluster, counter("box")).await).await;
+    let mut pod = with_claim(&cluster, counter("box")).await;
+    pod.spec.as_mut().unwrap().containers[0].command[2].insert_str(0, "echo logged; ");
+    let sandbox = start(&cluster.client(1), pod).await;
     shell(&sandbox, "echo root > /file; echo claim > /data/file").await.unwrap();
     let source = node_of(&sandbox).await;
     bossctl.succeed(&["stop", "box"]).await;
@@ -31,6 +35,18 @@ async fn a_stopped_pod_moves_with_its_files_and_stays_stopped() {
     assert_eq!(pod.status.unwrap().reason, "Stopped");
     assert_eq!(pod.spec.unwrap().node_name, source);
     wait_until_no_snapshot_is_left(&cluster).await;
+    assert_eq!(bossctl.succeed(&["logs", "box"]).await, "logged\n");
+    assert_eq!(sandbox.read_file("/data/file", 64).await.unwrap()[..], b"claim\n"[..]);
+
+    let expiring = "run -d --name expired --network none --pull never --stop-timeout 0 --expires 2s --on-expiry stop localhost/shell sleep 600";
+    bossctl.succeed(&expiring.split(' ').collect::<Vec<_>>()).await;
+    let is_stopped = |pod: &v1::Pod| {
+        let status = pod.status.clone().unwrap_or_default();
+        wait::holds(status.reason == "Stopped", status.reason)
+    };
+    cluster.wait_for_pod("expired", "is stopped", is_stopped).await;
+    bossctl.succeed(&["uncordon", &target]).await;
+    bossctl.succeed(&["move", "expired"]).await;
 
     bossctl.succeed(&["start", "box"]).await;
     sandbox.wait_ready(WAIT_TIMEOUT).await.unwrap();

@@ -96,7 +96,11 @@ async fn a_sandbox_that_has_moved_since_the_backup_keeps_its_processes_and_its_c
     let agent = start(&cluster.client(1), counter("agent")).await;
     let first = read(&agent).await.expect("the counter runs");
     run(&cluster, &format!("run -d --name box -v rows:/data {BOX} sleep 600")).await;
+    run(&cluster, &format!("run -d --name stopped {BOX} sleep 600")).await;
     let after_backup = async |cluster: &Cluster| {
+        for line in ["exec stopped -- sh -c :>/kept", "stop stopped", "move stopped"] {
+            run(cluster, line).await;
+        }
         run(cluster, "move agent").await;
         run(cluster, "move box").await;
         let sandbox = Sandbox::named(&cluster.client(1), "default", "box");
@@ -109,7 +113,10 @@ async fn a_sandbox_that_has_moved_since_the_backup_keeps_its_processes_and_its_c
     wait_for_output(&cluster, "exec box -- cat /data/table", "new").await;
     wait_for_output(&cluster, "exec agent -- echo adopted", "adopted").await;
     assert_continues(&Sandbox::named(&cluster.client(id), "default", "agent"), &first).await;
-    wait_for_output(&cluster, "volume restore later", "restored").await;
+    wait_for_output(&cluster, "events", "pod default/newer is newer than the backup").await;
+    follow_advice(&cluster, "volume restore").await;
+    follow_advice(&cluster, "start stopped").await;
+    wait_for_output(&cluster, "exec stopped -- busybox ls /kept", "kept").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

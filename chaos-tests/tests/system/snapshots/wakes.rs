@@ -30,6 +30,13 @@ spec:
     mode: nat
     credentials: [{env: KEY, secretKeyRef: {name: api, key: key}, hosts: [api.test]}]
     proxy: {url: 'socks5://proxy.test:1080', secretName: api}
+  volumes: [{name: setup, secret: {secretName: database}}]
+  initContainers:
+  - name: setup
+    image: localhost/shell
+    imagePullPolicy: Never
+    command: [cat, /setup/password]
+    volumeMounts: [{name: setup, mountPath: /setup}]
   containers:
   - name: main
     image: localhost/shell

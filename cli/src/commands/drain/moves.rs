@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{
-    Query,
-    drain::{is_movable, uses_claim},
+    Query, Sandbox,
+    drain::{Judgement, is_movable, uses_claim},
 };
 use boss_proto::{
+    hibernation::run_state,
     inodes,
+    intent::{RunState, SandboxClass},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -16,7 +18,7 @@ use boss_proto::{
 };
 use futures_util::{StreamExt, stream};
 
-use super::key_of;
+use super::{decide, key_of};
 use crate::{
     args,
     failure::{Exit, Failure},
@@ -106,9 +108,30 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
         Err(error) if error.to_string().contains(inodes::IN_USE) => stays(&error),
         Err(error) => {
             terminal::note(&output::clean(&format!("warning: cannot move {key}: {error}")));
-            Outcome::Failed
+            if decide(pod, args) != Judgement::Delete {
+                return Outcome::Failed;
+            }
+            let problem = Box::pin(hibernate_if_inodes_are_in_use(pod, &sandbox)).await;
+            problem.map_or(Outcome::Failed, |problem| stays(&problem))
         }
     }
+}
+
+/// Hibernates a pod that is about to be evicted, because only its checkpoint shows whether it relies
+/// on inode numbers. Returns the reason why it then stays. Any other pod is woken again, so that it
+/// can terminate gracefully.
+async fn hibernate_if_inodes_are_in_use(pod: &Pod, sandbox: &Sandbox) -> Option<String> {
+    let has_processes = matches!(run_state(pod), Some(RunState::Running | RunState::Suspended));
+    let is_container = SandboxClass::resolve(pod.spec.as_ref()?) == Ok(SandboxClass::Container);
+    if !has_processes || !is_container || inodes::has_consent(pod) {
+        return None;
+    }
+    let problem = inodes::obstacle(&sandbox.hibernate(None).await.ok()?);
+    if problem.is_none() {
+        // The eviction also removes a pod that has not woken.
+        sandbox.resume().await.ok();
+    }
+    problem
 }
 
 /// Moves the claims that are still on the nodes, except those of the `hibernated` pods.

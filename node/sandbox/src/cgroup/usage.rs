@@ -51,6 +51,12 @@ pub fn usage(groups: &[Cgroup]) -> Option<Usage> {
     Some(Usage::new(groups.iter().find_map(cpu_time)?, groups.iter().find_map(working_set)?))
 }
 
+/// Reads the anonymous memory. Returns `None` unless a cgroup accounts for it.
+#[must_use]
+pub fn anonymous_bytes(groups: &[Cgroup]) -> Option<u64> {
+    groups.iter().find_map(|group| Some(memory_stats(group, 0)?.1.rss_bytes))
+}
+
 pub(super) fn cpu_time(group: &Cgroup) -> Option<Duration> {
     if group.is_unified() {
         field(&read_text(group.dir.join("cpu.stat"))?, "usage_usec").map(Duration::from_micros)

@@ -291,12 +291,31 @@ impl Source<'_> {
         };
         let namespace = File::open(self.proc_path("ns/mnt"))?;
         let users = root.users.map(|_| File::open(self.proc_path("ns/user"))).transpose()?;
-        for (index, mount) in mounts.iter().enumerate().filter(|(_, mount)| is_saved(mount)) {
-            let detached = DetachedMounts::clone_from(&namespace, [&*mount.path].into_iter())?;
+        let mut bytes_in_memory = 0;
+        for (index, external) in mounts.iter().enumerate().filter(|(_, mount)| is_saved(mount)) {
+            let detached = DetachedMounts::clone_from(&namespace, [&*external.path].into_iter())?;
             let Some(mount) = detached.get(0) else { continue };
-            Volume { index, mount, users: users.as_ref() }.save(&request.checkpoint, server)?;
+            let volume = Volume { index, mount, users: users.as_ref() };
+            let bytes = volume.save(&request.checkpoint, server)?;
+            bytes_in_memory += if external.is_tmpfs { bytes } else { 0 };
         }
-        Ok(())
+        self.check_memory_limit(bytes_in_memory)
+    }
+
+    /// Refuses volumes that the restored container would have no room for. Other containers may have
+    /// written them, but a restore counts them toward this one.
+    fn check_memory_limit(&self, volume_bytes: u64) -> io::Result<()> {
+        let limit = self.plan.spec.limits.memory_bytes_max.filter(|_| volume_bytes > 0);
+        let Some(limit) = limit else { return Ok(()) };
+        if volume_bytes + crate::cgroup::anonymous_bytes(&self.plan.cgroups).unwrap_or(0) <= limit {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "a restore counts the {} MiB of the volumes in memory toward this container's memory limit of {} MiB, \
+             which they would exceed: remove files from them",
+            volume_bytes >> 20,
+            limit >> 20
+        )))
     }
 
     fn proc_path(&self, name: &str) -> String {

@@ -26,12 +26,13 @@ pub(super) struct Volume<'a> {
 }
 
 impl Volume<'_> {
-    /// Writes the archive. The container must be frozen.
-    pub(super) fn save(&self, checkpoint: &Checkpoint, server: &mut Server) -> io::Result<()> {
+    /// Writes the archive, and returns its size. The container must be frozen.
+    pub(super) fn save(&self, checkpoint: &Checkpoint, server: &mut Server) -> io::Result<u64> {
         let mut tar = tar();
         tar.args(["--create", "--sparse", "--warning=no-file-ignored", "."]);
         tar.stdout(File::create(self.archive(checkpoint))?);
-        self.run(tar, &[], server)
+        self.run(tar, &[], server)?;
+        Ok(self.archive(checkpoint).metadata()?.len())
     }
 
     /// Extracts the archive, if the checkpoint has one. No container may use the volume.

@@ -1,7 +1,11 @@
 //! Keeps the files of pods that are missing after the cluster is restored from a backup. Such a pod
 //! may have been created after the backup, and never deleted by its owner.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use boss_base::files;
 use boss_proto::{
@@ -14,6 +18,7 @@ use super::{
     Engine,
     lifecycle::{Event, Phase},
 };
+use crate::agent::status::events::Severity;
 
 /// How long after a restore a pod that has replaced another one keeps running, so that the leader
 /// can adopt it with its processes.
@@ -121,6 +126,10 @@ impl Engine {
                 removed_in = %humantime::format_duration(Duration::from_secs(remaining.as_secs())),
                 "the restored cluster does not know this pod; stopping it, and keeping its files"
             );
+            if let Some((name, files)) = name.zip(record.writable_layer) {
+                let message = orphan_message(&name, &sandbox.container, &files, remaining);
+                self.deps.events.emit_for_node(Severity::Warning, "OrphanedPod", message);
+            }
         }
         self.sandbox_tasks.expire_orphan(pod, remaining);
         let run_state =
@@ -129,6 +138,16 @@ impl Engine {
         self.apply(uid, Event::HaltRequested);
         self.release_claims_of_orphan(uid);
     }
+}
+
+fn orphan_message(pod: &str, container: &str, files: &Path, remaining: Duration) -> String {
+    let remaining = humantime::format_duration(Duration::from_secs(remaining.as_secs() / 60 * 60));
+    format!(
+        "pod {pod} is newer than the backup, so it is stopped, and its files are deleted in {remaining}: \
+         save those of container {container} on the node with `tar -c -f {}-{container}.tar -C '{}' .`",
+        pod.replace('/', "-"),
+        files.display().to_string().replace('\'', "'\\''")
+    )
 }
 
 #[cfg(test)]

@@ -157,10 +157,13 @@ impl Preparation {
 /// Builds the wait reason for a configuration error. Process pods keep the reason that they showed
 /// in releases without containers.
 fn config_wait_reason(error: &ConfigError, spec: &Spec) -> WaitReason {
-    // After a restore or a reset, the node is still removing the previous pod. Clients would take a
-    // configuration error as final.
-    let is_transient =
-        matches!(error, ConfigError::SetUpVolume { source: crate::volumes::Error::ClaimInUse, .. });
+    // The node is still removing the previous pod after a reset, or the servers are looking for a
+    // claim's newest copy. Clients would take a configuration error as final.
+    let is_transient = matches!(
+        error,
+        ConfigError::SetUpVolume { source: crate::volumes::Error::ClaimInUse, .. }
+            | ConfigError::Claim(crate::agent::volumes::claims::Error::AwaitsRecovery(_))
+    );
     let waiting = match spec.workload {
         Workload::Container(_) if is_transient => "ContainerCreating",
         Workload::Process => Reason::ConfigMissing.as_str(),

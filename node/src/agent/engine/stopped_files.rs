@@ -25,7 +25,7 @@ use crate::{
         sandbox::Sandbox,
         sandbox_index::SandboxIndex,
     },
-    runtime::{self, Error, Runtime},
+    runtime::{self, Error, Runtime, monitored::is_imported},
 };
 
 /// A request can overtake the watch event of a new pod, or the exit of a container. It is repeated
@@ -177,8 +177,14 @@ impl Task {
     /// Creates the writable layer of a new container, unless an earlier request has.
     async fn create_files(&self) -> Result<(), Error> {
         let id = &self.spec.id;
-        if !self.is_new || self.runtime.inspect(id)?.is_kept {
+        if !self.is_new {
             return Ok(());
+        }
+        if self.runtime.inspect(id)?.is_kept {
+            // Files from another node still need their image and their volumes.
+            let is_import = self.runtime.description().dir(id).is_some_and(|dir| is_imported(&dir));
+            let needs_root = is_import && !is_vm(&*self.runtime);
+            return if needs_root { Box::pin(self.prepare(id)).await } else { Ok(()) };
         }
         discard(&*self.runtime, id).await?;
         Box::pin(self.prepare(id)).await?;

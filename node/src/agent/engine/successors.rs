@@ -26,7 +26,7 @@ impl Engine {
             && desired_state(desired) == DesiredState::default()
             && !self.pods.contains_key(uid);
         if is_waiting {
-            let message = "the cluster was restored: the pod waits until the servers have looked for a newer copy on every node";
+            let message = "the cluster was restored: the pod waits until the servers have looked for a newer copy on every node, so bring back or delete the nodes that are not Ready";
             self.emit(uid, Severity::Normal, "AwaitingRecovery", message);
         }
         is_waiting
@@ -37,10 +37,12 @@ impl Engine {
         let (Some(desired), Some(pod)) = (self.desired.get(uid), self.pods.get(uid)) else {
             return;
         };
-        let has_files = pod.attempt > 0 || pod.hibernation.has_checkpoint();
+        let has_imported_files =
+            || self.deps.index.follow(uid).is_some_and(|entry| !entry.borrow().imported.is_empty());
         let is_relevant = recovery::first_sandbox_id(desired) != uid.as_str()
             || Location::of(desired) == Location::Bucket;
-        if has_files && is_relevant && !pod.phase().is_terminating() {
+        if is_relevant && (pod.attempt > 0 || has_imported_files()) && !pod.phase().is_terminating()
+        {
             let provider = pod.runtime.as_ref().map_or("", |runtime| runtime.description().name());
             self.save_record(&record_of(desired, provider));
         }

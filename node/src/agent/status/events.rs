@@ -43,7 +43,7 @@ pub enum Severity {
 pub struct Events {
     queue: mpsc::Sender<v1::Event>,
     clock: Arc<dyn Clock>,
-    source: String,
+    node: NodeName,
 }
 
 impl Events {
@@ -56,7 +56,7 @@ impl Events {
         tasks.spawn("events", OnExit::StopProcess, async move {
             token.run_until_cancelled(Box::pin(writer.run(receiver))).await;
         });
-        Self { queue, clock, source: format!("agent/{node}") }
+        Self { queue, clock, node: node.clone() }
     }
 
     /// Records an event about a pod. `reason` is one CamelCase word.
@@ -77,8 +77,17 @@ impl Events {
         self.emit_for_object(object, severity, reason, message);
     }
 
-    /// Records an event about a pod or this node. Node events go to the default namespace.
-    pub fn emit_for_object(
+    /// Records an event about this node, in the default namespace.
+    pub fn emit_for_node(&self, severity: Severity, reason: &str, message: impl Into<String>) {
+        let object = v1::ObjectReference {
+            kind: "Node".to_owned(),
+            name: self.node.to_string(),
+            ..v1::ObjectReference::default()
+        };
+        self.emit_for_object(object, severity, reason, message);
+    }
+
+    fn emit_for_object(
         &self,
         object: v1::ObjectReference,
         severity: Severity,
@@ -104,7 +113,7 @@ impl Events {
                 Severity::Warning => "Warning",
             }
             .to_owned(),
-            source: self.source.clone(),
+            source: format!("agent/{}", self.node),
             first_timestamp: now,
             last_timestamp: now,
             count: 1,
@@ -140,7 +149,8 @@ impl Writer {
             });
             let namespaces: Vec<String> =
                 batch.iter().map(|event| event_namespace(event).to_owned()).collect();
-            let events = std::mem::take(&mut batch);
+            let mut events = std::mem::take(&mut batch);
+            Box::pin(self.add_node_uid(&mut events)).await;
             let results = if is_burst && events.len() > 1 {
                 Box::pin(self.write_batch(events)).await
             } else {
@@ -154,6 +164,16 @@ impl Writer {
                 }
             }
         }
+    }
+
+    /// Completes the references to the node: `describe` finds the events of an object by its UID.
+    async fn add_node_uid(&self, events: &mut [v1::Event]) {
+        let objects = events.iter_mut().flat_map(|event| &mut event.involved_object);
+        let nodes: Vec<_> = objects.filter(|object| object.kind == "Node").collect();
+        let Some(name) = nodes.first().map(|node| node.name.clone()) else { return };
+        let node = self.client.api::<v1::Node>("").get(&name).await;
+        let uid = node.ok().and_then(|node| node.metadata).unwrap_or_default().uid;
+        nodes.into_iter().for_each(|node| node.uid.clone_from(&uid));
     }
 
     async fn write_each(&self, events: Vec<v1::Event>) -> Vec<Result<(), Error>> {

@@ -1,8 +1,6 @@
 //! Records a Node event for each image that garbage collection removes.
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::Client;
-use boss_proto::{ids::NodeName, v1};
 use tokio::sync::broadcast::error::RecvError;
 
 use super::events::{Events, Severity};
@@ -12,16 +10,8 @@ use crate::artifacts::{Images, Removed};
 const NAMES_MAX: usize = 5;
 
 /// Spawns the task that records the events.
-pub(crate) fn start(
-    images: &Images,
-    client: &Client,
-    node: &NodeName,
-    events: &Events,
-    tasks: &Tasks,
-) {
+pub(crate) fn start(images: &Images, events: &Events, tasks: &Tasks) {
     let mut collected = images.collected();
-    let client = client.clone();
-    let node = node.clone();
     let events = events.clone();
     let record = async move {
         loop {
@@ -30,16 +20,7 @@ pub(crate) fn start(
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return,
             };
-            // `describe` finds the events of an object by its UID.
-            let node_object = client.api::<v1::Node>("").get(node.as_str()).await;
-            let uid = node_object.ok().and_then(|node| node.metadata).unwrap_or_default().uid;
-            let object = v1::ObjectReference {
-                kind: "Node".to_owned(),
-                namespace: String::new(),
-                name: node.to_string(),
-                uid,
-            };
-            events.emit_for_object(object, Severity::Normal, "ImageRemoved", message(&removed));
+            events.emit_for_node(Severity::Normal, "ImageRemoved", message(&removed));
         }
     };
     let token = tasks.token();

@@ -159,6 +159,7 @@ impl StorageSnapshots {
             Box::pin(self.scan_paused(locked, &source, index, progress)).await?;
         self.check_source(&source, index)?;
         let uploaded_pod = (to_bucket && memory).then(|| source.uid.to_string());
+        let uploaded_claim = (to_bucket && source.export.is_none()).then(|| source.uid.to_string());
         drop(source);
         self.run_locked(locked, move |store, dir| {
             let summary = capture.finish(&mut |id, blob| sink.put(store, dir, id, blob))?;
@@ -169,6 +170,7 @@ impl StorageSnapshots {
             store.update(dir, |state| {
                 state.captured = Some(captured.clone());
                 state.uploaded_pod = uploaded_pod.unwrap_or_default();
+                state.uploaded_claim = uploaded_claim.unwrap_or_default();
             })?;
             Ok(captured)
         })

@@ -87,9 +87,16 @@ impl LogStream {
         };
         let mut missing = self.request.tail_lines.map(|lines| lines as usize);
         let mut readers = Vec::new();
-        for sandbox in entry.executions(&self.request.container).rev().take(count) {
+        let mut executions = entry.executions(&self.request.container).rev().take(count).peekable();
+        let imported =
+            entry.imported_files(&self.request.container).filter(|_| executions.peek().is_none());
+        for sandbox in executions.chain(imported) {
             let dir = log_dir(sandbox);
             let (reader, gaps) = match &mut missing {
+                // The sequence numbers are those of an execution on another node.
+                None if imported.is_some() => {
+                    (LogReader::from_start(&dir), GapTracker::from_tail())
+                }
                 None => (LogReader::from_start(&dir), GapTracker::from_start(&sandbox.id)),
                 Some(0) if !readers.is_empty() => break,
                 Some(missing) => {

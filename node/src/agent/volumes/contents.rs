@@ -14,7 +14,7 @@ use crate::{
     agent::{
         config_error::ConfigError,
         intent::{self, Node},
-        objects::{self, FetchedObjects, Reference},
+        objects::{self, FetchedObjects, Reference, Start},
     },
     volumes::{Content, File, Files, Medium},
 };
@@ -41,8 +41,17 @@ struct Keys<'a> {
 }
 
 /// Returns the contents of every volume by name. The error names what is missing.
-pub(super) fn resolve_all(sources: &Sources<'_>) -> Result<Vec<(String, Content)>, ConfigError> {
-    let volumes = sources.pod.spec.iter().flat_map(|spec| &spec.volumes);
+pub(super) fn resolve_all(
+    sources: &Sources<'_>,
+    start: Start,
+) -> Result<Vec<(String, Content)>, ConfigError> {
+    let Some(spec) = &sources.pod.spec else { return Ok(Vec::new()) };
+    let is_needed = |volume: &&Volume| {
+        start == Start::New
+            || boss_proto::hibernation::is_mounted_after_wake(spec, &volume.name)
+            || sources.volume(volume).is_ok()
+    };
+    let volumes = spec.volumes.iter().filter(is_needed);
     let resolve = |volume: &Volume| {
         let content = sources.volume(volume);
         let content = content.map_err(|error| ConfigError::Volume {

@@ -26,6 +26,7 @@ use crate::{
 /// The directories of an exported sandbox besides its commands and its checkpoint.
 const LAYER: &str = "layer";
 const ORIGIN: &str = "origin";
+const LOG: &str = "exported-log";
 /// The file in [`ORIGIN`].
 const ORIGIN_FILE: &str = "origin.json";
 /// Follows the provider's name in the origin of a checkpoint with several containers. An agent that
@@ -119,7 +120,15 @@ impl Monitored {
             .iter()
             .filter(is_same_container)
             .map(|sibling| self.dir(&sibling.id).join(commands::DIRECTORY));
+        // A checkpoint has the log already.
+        let has_own_log = !is_hibernated && !self.may_run(id)?;
+        if has_own_log {
+            let linked =
+                fs::create_dir_all(dir.join(LOG)).and_then(|()| logs::link(&dir, &dir.join(LOG)));
+            linked.map_err(create_failed)?;
+        }
         let roots = [
+            (LOG, has_own_log.then(|| dir.join(LOG))),
             (ORIGIN, Some(dir.join(ORIGIN))),
             (LAYER, self.provider.writable_layer(&dir)),
             (commands::DIRECTORY, commands.rfind(|commands| commands.exists())),
@@ -176,6 +185,7 @@ impl Monitored {
         for (name, to) in [(LAYER, &layer), (commands::DIRECTORY, &dir.join(commands::DIRECTORY))] {
             move_if_present(&root(name), to).map_err(create_failed)?;
         }
+        logs::link(&root(LOG), &dir).map_err(create_failed)?;
         if is_default {
             let checkpoint = Checkpoint::of_pod(&dir);
             move_if_present(&from.join(checkpoint::DIRECTORY), checkpoint.dir())

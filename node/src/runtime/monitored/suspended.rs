@@ -143,11 +143,11 @@ impl Monitored {
     }
 
     /// Briefly freezes the sandbox's processes, for a consistent copy of its files. Returns `None`
-    /// if it has exited.
+    /// if it has exited, or only holds files from another node.
     pub(super) async fn freeze(&self, id: &SandboxId) -> Result<Option<Arc<FreezeGuard>>, Error> {
         self.await_container(id).await?;
         let _lock = self.suspensions.lock(id).await;
-        if self.read_exit(id)?.is_some() {
+        if self.read_exit(id)?.is_some() || super::is_imported(&self.dir(id)) {
             return Ok(None);
         }
         let (freezer, groups) = self.freezer(id).ok_or_else(no_freezer)?;

@@ -3,7 +3,7 @@
 
 use boss_proto::{
     hibernation::{self, Availability, FAILURE, Location, MOVE_REQUEST, MovePhase},
-    inodes::{self, AUTOMATIC, DRAIN_FIELD_MANAGER},
+    inodes::{self, AUTOMATIC, Cause, DRAIN_FIELD_MANAGER},
     intent::{PodPhase, RunState},
     lifetime,
     v1::{self, Pod, SandboxResponse},
@@ -34,6 +34,13 @@ impl SandboxCall<'_> {
             "metadata": { "annotations": { FAILURE: null, AUTOMATIC: null } },
             "spec": { "runState": RunState::Hibernated.as_str() },
         });
+        let is_drain = request.field_manager == DRAIN_FIELD_MANAGER;
+        if is_drain {
+            let mut marked = self.pod()?;
+            inodes::mark_automatic(&mut marked, Cause::Eviction);
+            patch["metadata"]["annotations"][AUTOMATIC] =
+                json!(hibernation::annotation(&marked, AUTOMATIC));
+        }
         if !request.location.is_empty() {
             patch["spec"]["hibernation"] = json!({ "location": request.location });
         }
@@ -41,6 +48,7 @@ impl SandboxCall<'_> {
         self.wait_for_pod("it is not hibernated yet", |pod| {
             let problem =
                 match (hibernation::is_requested(pod), hibernation::annotation(pod, FAILURE)) {
+                    (true, _) if is_drain && hibernation::is_hibernated(pod) => return Ok(true),
                     (true, None) => {
                         check_reachable(pod)?;
                         return Ok(match Location::of(pod) {

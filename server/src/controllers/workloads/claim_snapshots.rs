@@ -4,7 +4,7 @@
 mod claims;
 mod schedule;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{
@@ -12,11 +12,11 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     storage_snapshots::Location,
-    v1::{ObjectMeta, StorageSnapshot, StorageSnapshotSpec},
+    v1::{ObjectMeta, ObjectReference, StorageSnapshot, StorageSnapshotSpec},
 };
-use boss_raft::state::Record;
+use boss_raft::state::{Outcome, Record};
 
-pub(super) use self::schedule::policy_of;
+pub(super) use self::{claims::restore_advice, schedule::policy_of};
 use crate::controllers::{
     ControllerContext,
     driver::{Controller, Error, NextRun},
@@ -37,12 +37,16 @@ pub(crate) struct ClaimSnapshots {
     events: Recorder,
     changes: Changes,
     schedules: schedule::Schedules,
+    /// The warnings of the last reconciliation, each by its object's uid and its message.
+    warned: HashSet<(String, String)>,
 }
 
 /// The writes of one reconciliation.
 #[derive(Default)]
 struct Plan {
     steps: Vec<Step>,
+    /// Each is recorded once for as long as it applies.
+    warnings: Vec<NewEvent>,
     /// Whether something waits for time to pass, or for a pod or node.
     needs_polling: bool,
 }
@@ -52,11 +56,17 @@ struct Step {
     write: Write,
     /// Recorded if the write succeeds.
     event: Option<NewEvent>,
+    /// The claim or pod that gets a warning if its new snapshot is refused.
+    source: Option<ObjectReference>,
 }
 
 impl Plan {
     fn add(&mut self, key: &Key, write: Write) {
-        self.steps.push(Step { key: key.clone(), write, event: None });
+        self.steps.push(Step { key: key.clone(), write, event: None, source: None });
+    }
+
+    fn warn(&mut self, record: &Record, reason: &'static str, message: String) {
+        self.warnings.push(warning(reference(record), reason, message));
     }
 
     fn add_with_event(
@@ -68,16 +78,23 @@ impl Plan {
         let involved_object = reference(record);
         let event =
             NewEvent { involved_object, source: ClaimSnapshots::NAME, reason, message, event_type };
-        self.steps.push(Step { key: record.key.clone(), write, event: Some(event) });
+        self.steps.push(Step { key: record.key.clone(), write, event: Some(event), source: None });
     }
 
-    fn create(&mut self, snapshot: StorageSnapshot) {
+    fn create(&mut self, source: &Record, snapshot: StorageSnapshot) {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
-        self.add(
-            &Key::new(Kind::StorageSnapshot, metadata.namespace, metadata.name),
-            Write::create(snapshot),
-        );
+        self.steps.push(Step {
+            key: Key::new(Kind::StorageSnapshot, metadata.namespace, metadata.name),
+            write: Write::create(snapshot),
+            event: None,
+            source: Some(reference(source)),
+        });
     }
+}
+
+fn warning(involved_object: ObjectReference, reason: &'static str, message: String) -> NewEvent {
+    let event_type = EventType::Warning;
+    NewEvent { involved_object, source: ClaimSnapshots::NAME, reason, message, event_type }
 }
 
 /// Builds a snapshot of a claim or a pod, with one label.
@@ -114,6 +131,7 @@ impl ClaimSnapshots {
             clock: context.clock,
             events: context.events,
             schedules: schedule::Schedules::default(),
+            warned: HashSet::new(),
         }
     }
 }
@@ -130,14 +148,31 @@ impl Controller for ClaimSnapshots {
         let mut plan = Plan::default();
         claims::plan(&view, now_ms, &mut plan);
         self.schedules.plan(&view, now_ms, &mut plan);
+        let earlier = std::mem::take(&mut self.warned);
+        for event in plan.warnings {
+            let id = (event.involved_object.uid.clone(), event.message.clone());
+            if !earlier.contains(&id) {
+                self.events.record(event);
+            }
+            self.warned.insert(id);
+        }
         let writes = plan.steps.iter().map(|step| step.write.clone()).collect();
         let outcomes = self.leader.write(writes).await?;
-        for (outcome, Step { key, event, .. }) in outcomes.iter().zip(plan.steps) {
+        for (outcome, Step { key, event, source, .. }) in outcomes.iter().zip(plan.steps) {
             match was_written(outcome, &key) {
                 Ok(true) => event.into_iter().for_each(|event| self.events.record(event)),
                 Ok(false) => {}
                 // One namespace's quota must not hold up the others.
-                Err(error) => tracing::warn!(%error, "cannot create a StorageSnapshot"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot create a StorageSnapshot");
+                    if let Some((involved_object, Outcome::Rejected(rejection))) =
+                        source.zip(Some(outcome))
+                    {
+                        let message =
+                            format!("cannot create StorageSnapshot {}: {rejection}", key.name);
+                        self.events.record(warning(involved_object, "SnapshotRefused", message));
+                    }
+                }
             }
         }
         Ok(if plan.needs_polling { NextRun::Within(INTERVAL) } else { NextRun::OnChange })

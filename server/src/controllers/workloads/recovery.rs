@@ -16,8 +16,8 @@ use boss_proto::{
     ids::{Incarnation, NodeName},
     key::Key,
     kind::Kind,
-    recovery::{AWAITS_RECOVERY, InventoryItem, PodRecord, VolumeRecord, awaits_recovery},
-    v1::{Node, Object},
+    recovery::{AWAITS_RECOVERY, InventoryItem, PodRecord, Upload, VolumeRecord, awaits_recovery},
+    v1::{Node, Object, ObjectReference},
 };
 use boss_raft::state::{Outcome, Record, View};
 use futures_util::{StreamExt, stream};
@@ -59,6 +59,8 @@ pub(crate) struct Recovery {
     /// The objects that await recovery. `None` until they have been listed.
     waiting: Option<BTreeSet<Key>>,
     inventories: Inventories,
+    /// The nodes that have been asked for the volumes of unknown claims.
+    examined_nodes: BTreeSet<String>,
     /// When each warning was last recorded.
     warned_ms: HashMap<(Key, String), u64>,
 }
@@ -76,6 +78,14 @@ impl Inventories {
         self.items().filter_map(|(node, item)| Some((node, item.volume.as_ref()?)))
     }
 
+    /// Returns the newest snapshot of a claim that the node has uploaded.
+    fn upload_of(&self, node: &str, claim_uid: &str) -> Option<&Upload> {
+        let uploads = self.0.get(node)?.iter().filter_map(|item| item.upload.as_ref());
+        uploads
+            .filter(|upload| upload.claim_uid == claim_uid)
+            .max_by_key(|upload| upload.captured.as_ref().map(|captured| captured.captured_at_ms))
+    }
+
     fn items(&self) -> impl Iterator<Item = (&str, &InventoryItem)> {
         self.0.iter().flat_map(|(node, items)| items.iter().map(move |item| (node.as_str(), item)))
     }
@@ -85,6 +95,7 @@ impl Inventories {
 struct Round<'a> {
     view: &'a View,
     now_ms: u64,
+    inventories: &'a Inventories,
     /// The pod records by namespace and name, each with its node.
     pods: HashMap<(&'a str, &'a str), Vec<(&'a str, &'a PodRecord)>>,
     /// The volumes by the name of their claim, each with its node.
@@ -103,6 +114,7 @@ impl<'a> Round<'a> {
         let mut round = Self {
             view,
             now_ms,
+            inventories,
             pods: HashMap::new(),
             volumes: HashMap::new(),
             is_settled: now_ms.abs_diff(started_ms) >= REGISTRATION_PERIOD_MS
@@ -142,6 +154,8 @@ impl<'a> Round<'a> {
 struct Plan {
     steps: Vec<Step>,
     warnings: Vec<(Key, NewEvent)>,
+    /// The claims that the step of their pod takes care of.
+    claims_in_bucket: BTreeSet<Key>,
 }
 
 /// Writes that are committed in one entry.
@@ -172,8 +186,16 @@ impl Plan {
 }
 
 fn warning(record: &Record, reason: &'static str, message: String) -> NewEvent {
+    warning_about(reference(record), reason, message)
+}
+
+fn warning_about(
+    involved_object: ObjectReference,
+    reason: &'static str,
+    message: String,
+) -> NewEvent {
     NewEvent {
-        involved_object: reference(record),
+        involved_object,
         source: Recovery::NAME,
         reason,
         message,
@@ -201,6 +223,7 @@ impl Recovery {
             sessions: context.sessions,
             waiting: None,
             inventories: Inventories::default(),
+            examined_nodes: BTreeSet::new(),
             warned_ms: HashMap::new(),
         }
     }
@@ -220,25 +243,40 @@ impl Recovery {
         !waiting.is_empty()
     }
 
+    fn ready_nodes(&self, is_selected: impl Fn(&str) -> bool) -> BTreeSet<String> {
+        let view = self.leader.view();
+        let nodes = view.list(Kind::Node, None).filter(|record| is_selected(&record.key.name));
+        let ready = nodes.filter(|record| record.node().is_some_and(is_ready));
+        ready.map(|record| record.key.name.clone()).collect()
+    }
+
+    /// Names the volumes of the claims that were created after the backup, once for each node.
+    async fn report_orphaned_volumes(&mut self) {
+        let unasked = self.ready_nodes(|name| !self.examined_nodes.contains(name));
+        for (node, items) in ask(&self.sessions, unasked).await {
+            let view = self.leader.view();
+            let volumes = items.iter().flatten().filter_map(|item| item.volume.as_ref());
+            for event in volumes.filter_map(|volume| claims::orphan_warning(&view, &node, volume)) {
+                self.events.record(event);
+            }
+            self.examined_nodes.insert(node);
+        }
+    }
+
     async fn plan_after_restore(&mut self, plan: &mut Plan) {
-        let unasked: BTreeSet<String> = self
-            .leader
-            .view()
-            .list(Kind::Node, None)
-            .filter(|record| record.node().is_some_and(is_ready))
-            .map(|record| record.key.name.clone())
-            .filter(|name| !self.inventories.0.contains_key(name))
-            .collect();
+        let unasked = self.ready_nodes(|name| !self.inventories.0.contains_key(name));
         for (node, items) in ask(&self.sessions, unasked).await {
             self.inventories.0.insert(node, items.unwrap_or_default());
         }
         let view = self.leader.view();
         self.inventories.0.retain(|node, _| get_node(&view, node).is_some());
         let round = Round::new(&view, &self.inventories, self.clock.unix_millis(), self.started_ms);
-        for record in self.waiting.iter().flatten().filter_map(|key| view.get(key)) {
-            if record.kind() == Kind::Pod {
-                pods::plan(&round, record, plan);
-            } else {
+        let waiting = self.waiting.iter().flatten().filter_map(|key| view.get(key));
+        let (waiting_pods, waiting_claims): (Vec<_>, Vec<_>) =
+            waiting.partition(|record| record.kind() == Kind::Pod);
+        waiting_pods.into_iter().for_each(|record| pods::plan(&round, record, plan));
+        for record in waiting_claims {
+            if !plan.claims_in_bucket.contains(&record.key) {
                 claims::plan_after_restore(&round, record, plan);
             }
         }
@@ -321,13 +359,17 @@ impl Controller for Recovery {
         } else {
             self.inventories = Inventories::default();
         }
+        let is_restored = self.leader.view().incarnation() != Incarnation::FIRST;
+        if is_restored {
+            Box::pin(self.report_orphaned_volumes()).await;
+        }
         self.plan_for_new_disks(&mut plan).await;
         self.carry_out(plan).await?;
         let has_claims =
             self.leader.view().list(Kind::PersistentVolumeClaim, None).next().is_some();
         Ok(if is_recovering {
             NextRun::Within(INTERVAL)
-        } else if has_claims {
+        } else if has_claims || is_restored {
             NextRun::Within(DISK_CHECK_INTERVAL)
         } else {
             NextRun::OnChange

@@ -71,6 +71,16 @@ async fn a_database_keeps_its_inode_numbers_or_its_owner_is_told() {
 
 async fn a_drain_hibernates_in_place_and_the_wake_loses_nothing(cluster: &mut Cluster) {
     let bossctl = Bossctl::of(cluster);
+    // No other node fits, so the move fails before it has saved the pod.
+    bossctl.succeed(&["cordon", "node-2"]).await;
+    let plain = "run -d --name plain --stop-timeout 0 localhost/python sleep 600";
+    warnings(&bossctl, plain).await;
+    assert_warns(&bossctl, "drain node-1 --force", "/app/state").await;
+    assert!(hibernation::is_hibernated(&pod(cluster, "wal").await));
+    assert!(cluster.admin().get::<v1::Pod>("default", "plain").await.is_err());
+    bossctl.succeed(&["uncordon", "node-2"]).await;
+    bossctl.succeed(&["resume", "wal"]).await;
+
     // The second drain finds the pod hibernated.
     for _ in 0..2 {
         assert_warns(&bossctl, "drain node-1 --force", "/app/state").await;

@@ -16,6 +16,9 @@ use crate::{
     hibernation::{assert_continues, cluster, start},
 };
 
+const SAFE_CLASS: &str = "kind: StorageClass\nmetadata: {name: safe}\nsnapshots: {schedule: '0 0 30 2 *', restoreOnNodeLoss: true}";
+const SAFE_CLAIM: &str = "kind: PersistentVolumeClaim\nmetadata: {name: safe}\nspec: {storageClassName: safe, resources: {requests: {storage: 1Mi}}}";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sandbox_that_has_woken_from_the_bucket_since_the_backup_does_not_go_back() {
     let Some(bucket) = Bucket::start().await else { return };
@@ -37,6 +40,26 @@ async fn a_sandbox_that_has_woken_from_the_bucket_since_the_backup_does_not_go_b
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_that_was_stored_in_the_bucket_since_the_backup_wakes_with_its_claim() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let spec = Spec { servers: 1, ..Spec::default() };
+    let Some(mut cluster) = cluster(spec, |cluster| bucket.configure(cluster, "")).await else {
+        return;
+    };
+    run(&cluster, &format!("run -d --name box -v rows:/data {BOX} sleep 600")).await;
+    run(&cluster, "annotate pvc rows boss.dev/erase-on-delete=true").await;
+    // The backup needs the namespace's data key.
+    run(&cluster, "volume snapshot rows first").await;
+    restore(&mut cluster, async |cluster: &Cluster| {
+        run(cluster, "exec box -- sh -c :>/data/later").await;
+        run(cluster, "suspend --hibernate --bucket box").await;
+    })
+    .await;
+    wait_for_output(&cluster, "events", "was stored in the bucket after the backup").await;
+    wait_for_output(&cluster, "exec box -- busybox ls /data", "later").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_event_names_the_claim_that_was_created_again_since_the_backup() {
     if !requirements::is_root() {
         return;
@@ -54,6 +77,33 @@ async fn an_event_names_the_claim_that_was_created_again_since_the_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_claim_whose_newest_snapshot_is_lost_with_its_node_gets_the_one_in_the_bucket() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let Some(mut cluster) = cluster(Spec::default(), |cluster| bucket.configure(cluster, "")).await
+    else {
+        return;
+    };
+    super::apply(&super::Bossctl::of(&cluster), &[SAFE_CLASS, SAFE_CLAIM]).await;
+    run(&cluster, &format!("run --rm -v safe:/data {BOX} sh -c :>/data/kept")).await;
+    run(&cluster, "volume snapshot safe stored --bucket").await;
+    run(&cluster, "volume snapshot safe local").await;
+    replace_disk(&mut cluster);
+    wait_for_output(&cluster, "events", "the files of StorageSnapshot stored").await;
+    assert_eq!(
+        run(&cluster, &format!("run --rm -v safe:/data {BOX} busybox ls /data")).await,
+        "kept\n"
+    );
+}
+
+fn replace_disk(cluster: &mut Cluster) {
+    cluster.kill_node(0);
+    let state = cluster.node_state_dir(0);
+    fs::rename(&state, state.with_extension("lost")).expect("the state directory exists");
+    bossctl::dev::shell_image::preload(cluster.layout()).expect("this machine has a shell");
+    cluster.start_node(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_new_disk_gets_claims_and_pods_from_their_snapshots() {
     if !requirements::is_root() {
         return;
@@ -63,17 +113,11 @@ async fn a_node_with_a_new_disk_gets_claims_and_pods_from_their_snapshots() {
     create_workspace(&cluster, "{policy: Recreate, afterSeconds: 5}").await;
     run(&cluster, &format!("run --rm -v rows:/data {BOX} sh -c :>/data/table")).await;
     run(&cluster, "volume snapshot rows saved").await;
-    let class = "kind: StorageClass\nmetadata: {name: safe}\nsnapshots: {schedule: '0 0 30 2 *', restoreOnNodeLoss: true}";
-    let claim = "kind: PersistentVolumeClaim\nmetadata: {name: safe}\nspec: {storageClassName: safe, resources: {requests: {storage: 1Mi}}}";
-    super::apply(&super::Bossctl::of(&cluster), &[class, claim]).await;
+    super::apply(&super::Bossctl::of(&cluster), &[SAFE_CLASS, SAFE_CLAIM]).await;
     run(&cluster, &format!("run --rm -v safe:/data {BOX} sh -c :>/data/kept")).await;
     run(&cluster, "volume snapshot safe first").await;
 
-    cluster.kill_node(0);
-    let state = cluster.node_state_dir(0);
-    fs::rename(&state, state.with_extension("lost")).expect("the state directory exists");
-    bossctl::dev::shell_image::preload(cluster.layout()).expect("this machine has a shell");
-    cluster.start_node(0);
+    replace_disk(&mut cluster);
     wait_for_output(&cluster, "events", "RestoredFromSnapshot").await;
     follow_advice(&cluster, "volume restore --snapshot").await;
     for (claim, file) in [("safe", "kept\n"), ("rows-restored", "table\n")] {

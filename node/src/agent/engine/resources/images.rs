@@ -200,7 +200,9 @@ pub(super) fn pull_failure_reason(error: &artifacts::Error) -> WaitReason {
 /// with a new writable layer, or if the pod now names another image.
 fn restart_digest(store: &dyn SandboxStore, spec: &Spec, name: &str) -> Option<Digest> {
     let ids = store.list(Some(&spec.id.pod_uid())).ok()?;
-    let earlier = ids.iter().rev().filter(|id| id.attempt < spec.id.attempt);
+    // The sandbox that holds files from another node is prepared on top of their image too.
+    let is_earlier = |id: &&SandboxId| id.attempt < spec.id.attempt.max(SandboxId::CREATED + 1);
+    let earlier = ids.iter().rev().filter(is_earlier);
     let is_predecessor = |record: &Record| {
         let is_same_container =
             record.spec.as_ref().is_none_or(|earlier| earlier.container == spec.container);

@@ -11,7 +11,7 @@ use boss_proto::{
 use super::NodeClaims;
 use crate::{
     agent::streams::channels::{Closed, Output},
-    volumes::Volumes,
+    volumes::{Volumes, snapshots::State},
 };
 
 /// The interval between removals of expired pod records.
@@ -57,22 +57,29 @@ fn list(volumes: &Volumes) -> io::Result<Vec<InventoryItem>> {
         let volume = VolumeRecord {
             id: entry.id.to_string(),
             created_ms: volumes.claims().created_ms(&entry.id, entry.is_trashed),
+            is_released: entry.is_trashed || entry.record.released_at.is_some(),
+            namespace: entry.record.namespace,
             namespace_uid: entry.record.namespace_uid,
             name: entry.record.name,
             is_trashed: entry.is_trashed,
         };
-        InventoryItem { volume: Some(volume), pod: None }
+        InventoryItem { volume: Some(volume), ..InventoryItem::default() }
     });
     let directories = volumes.snapshots().snapshot_directories()?;
     let mut states: Vec<_> =
         directories.iter().filter_map(|dir| volumes.snapshots().state(dir).ok()).collect();
-    states.retain(|state| !state.uploaded_pod.is_empty());
     states.sort_by_key(|state| state.captured.as_ref().map(|captured| captured.captured_at_ms));
+    let describe = |state: &State| Upload {
+        snapshot_uid: state.snapshot_uid.clone(),
+        captured: state.captured.clone(),
+        claim_uid: state.uploaded_claim.clone(),
+    };
     let pods = volumes.pod_records().list()?.into_iter().map(|record| {
-        let upload = states.iter().rfind(|state| state.uploaded_pod == record.uid).map(|state| {
-            Upload { snapshot_uid: state.snapshot_uid.clone(), captured: state.captured.clone() }
-        });
-        InventoryItem { pod: Some(PodRecord { upload, ..record }), volume: None }
+        let upload = states.iter().rfind(|state| state.uploaded_pod == record.uid).map(describe);
+        InventoryItem { pod: Some(PodRecord { upload, ..record }), ..InventoryItem::default() }
     });
-    Ok(claims.chain(pods).collect())
+    let uploads = states.iter().filter(|state| !state.uploaded_claim.is_empty()).map(describe);
+    let uploads =
+        uploads.map(|upload| InventoryItem { upload: Some(upload), ..InventoryItem::default() });
+    Ok(claims.chain(pods).chain(uploads).collect())
 }

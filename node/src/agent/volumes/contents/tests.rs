@@ -46,7 +46,9 @@ fn resolve_volume(volume: &str) -> Result<Content, String> {
         tokens: &[(projection, "x.y.z".to_owned())],
         claims: &[("data".to_owned(), Uid::from("u1"))].into(),
     };
-    resolve_all(&sources).map(|mut volumes| volumes.remove(0).1).map_err(|error| error.to_string())
+    resolve_all(&sources, Start::New)
+        .map(|mut volumes| volumes.remove(0).1)
+        .map_err(|error| error.to_string())
 }
 
 /// Checks the files of a volume, each written as PATH=TEXT:MODE.

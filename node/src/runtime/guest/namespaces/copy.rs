@@ -63,6 +63,9 @@ impl Copier<'_> {
         let running = match self.monitor.query_main_process().await {
             Ok(running) => Some(running),
             Err(Error::NotRunning) if self.monitor.has_ended() => None,
+            Err(Error::NotRunning) if crate::runtime::monitored::is_imported(&self.monitor.dir) => {
+                None
+            }
             Err(Error::NotRunning) => return Err(Error::NotStarted),
             Err(error) => return Err(error),
         };

@@ -15,7 +15,7 @@ use boss_proto::{
     lifetime::unix_ms,
     references,
     storage_snapshots::{self, Location, Phase},
-    v1::{Node, PersistentVolumeClaim, PodSpec},
+    v1::{Node, PersistentVolumeClaim, PodSpec, StorageSnapshot},
 };
 use boss_raft::state::{
     Record, View,
@@ -65,6 +65,8 @@ pub(super) fn plan(view: &View, now_ms: u64, plan: &mut Plan) {
             planner.advance_move();
         } else if record.assigned_node().is_some_and(|node| planner.node(node.as_str()).is_none()) {
             planner.recover();
+        } else if pending_restore(claim).is_some() {
+            planner.replace_lost_origin();
         }
     }
     for record in view.list(Kind::StorageSnapshot, None).filter(|record| !record.is_terminating()) {
@@ -72,6 +74,19 @@ pub(super) fn plan(view: &View, now_ms: u64, plan: &mut Plan) {
             plan.add(&record.key, Write::delete(record));
         }
     }
+}
+
+/// Explains how to get the files of a lost claim from its snapshot.
+pub(in crate::controllers::workloads) fn restore_advice(
+    claim: &Key,
+    snapshot: &StorageSnapshot,
+) -> String {
+    let Key { namespace, name, .. } = claim;
+    let snapshot = snapshot.metadata.as_ref().map_or("", |metadata| &metadata.name);
+    format!(
+        "restore its newest snapshot as another claim with `bossctl volume restore --snapshot {snapshot} -n {namespace} \
+         --claim {name}-restored`, or under its own name after you delete the claim and its pods"
+    )
 }
 
 impl<'a> Planner<'a> {
@@ -98,12 +113,10 @@ impl<'a> Planner<'a> {
                 if let Some(original) =
                     original.filter(|original| original.assigned_node().is_some())
                 {
-                    return self.plan.create(new_snapshot(
-                        original,
-                        name,
-                        (FOR_CLAIM, uid),
-                        Location::Peers,
-                    ));
+                    return self.plan.create(
+                        self.record,
+                        new_snapshot(original, name, (FOR_CLAIM, uid), Location::Peers),
+                    );
                 }
                 format!("claim {} does not exist, or no pod has used it yet", source.name)
             }
@@ -161,8 +174,16 @@ impl<'a> Planner<'a> {
         });
         let is_allowed = policy_of(self.view, self.record)
             .is_some_and(|(_, policy)| policy.restore_on_node_loss);
-        let latest = || lookup::latest(self.view, self.record).filter(|_| is_allowed);
-        let Some(snapshot) = origin.map(|origin| origin.object).or_else(latest) else { return };
+        let origin = origin.filter(|origin| !self.is_gone(origin)).map(|origin| origin.object);
+        let Some(snapshot) = origin.or_else(|| lookup::latest(self.view, self.record)) else {
+            return;
+        };
+        if !is_allowed && pending_restore(self.claim).is_none() {
+            let node = self.record.assigned_node().map(|node| node.to_string()).unwrap_or_default();
+            let advice = restore_advice(&self.record.key, snapshot);
+            let message = format!("node {node} was deleted with the claim's files: {advice}");
+            return self.plan.warn(self.record, "VolumeLost", message);
+        }
         if self.is_used() {
             self.plan.needs_polling = true;
             return;
@@ -176,6 +197,36 @@ impl<'a> Planner<'a> {
             origin.previous_node,
             origin.snapshot_name,
             humantime::format_duration(Duration::from_secs(age_ms / 1_000)),
+        );
+        let event = (EventType::Warning, "RestoredFromSnapshot", message);
+        self.plan.add_with_event(self.record, Write::status(self.record, claim), event);
+    }
+
+    /// Whether no node and no bucket will ever have the snapshot again.
+    fn is_gone(&self, snapshot: &Snapshot<'_>) -> bool {
+        let mut holders = snapshot.object.status.iter().flat_map(|status| &status.nodes);
+        snapshot.phase() == Phase::Lost && !holders.any(|node| self.node(node).is_some())
+    }
+
+    /// Falls back to an earlier snapshot, such as one in the bucket, if the one that was chosen after
+    /// the loss of a node turns out to be lost too.
+    fn replace_lost_origin(&mut self) {
+        let lost = pending_restore(self.claim)
+            .filter(|origin| origin.reason == RestoreReason::NodeLost.as_str())
+            .and_then(|origin| self.snapshot(&origin.snapshot_name))
+            .filter(|origin| self.is_gone(origin));
+        let Some((lost, earlier)) =
+            lost.and_then(|lost| Some((lost, lookup::latest(self.view, self.record)?)))
+        else {
+            return;
+        };
+        let node = self.record.assigned_node().and_then(|node| self.node(node.as_str()));
+        let mut claim = self.claim.clone();
+        rebind(&mut claim, node, earlier, RestoreReason::NodeLost);
+        let message = format!(
+            "StorageSnapshot {} is lost: the claim gets the files of StorageSnapshot {}, without later writes",
+            lost.record.key.name,
+            earlier.metadata.as_ref().map_or("", |metadata| &metadata.name),
         );
         let event = (EventType::Warning, "RestoredFromSnapshot", message);
         self.plan.add_with_event(self.record, Write::status(self.record, claim), event);
@@ -229,7 +280,7 @@ impl<'a> Planner<'a> {
         let Some(snapshot) = self.snapshot(&name) else {
             let mut snapshot = new_snapshot(record, name, (FOR_CLAIM, uid), Location::Peers);
             target.clone_into(&mut snapshot.spec.get_or_insert_default().target_node);
-            self.plan.create(snapshot);
+            self.plan.create(record, snapshot);
             return Ok(());
         };
         match snapshot.phase() {

@@ -1,16 +1,19 @@
 //! Decides which scheduled snapshots are due, and which have expired. Pure.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 use boss_proto::{
     claims::{awaits_data_source, pending_restore},
     intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
-    lifetime,
+    lifetime::{self, InfrastructureFailure, RecoveryPolicy},
     object::Resource,
     storage_snapshots::{self, Location, Phase, RETAIN_DEFAULT, SCHEDULED, SNAPSHOT_CLASS},
-    v1::{SnapshotPolicy, StorageClass},
+    v1::{SnapshotPolicy, StorageClass, StorageSnapshot},
 };
 use boss_raft::state::{Record, View};
 
@@ -44,7 +47,26 @@ pub(super) struct Schedules {
     /// When the sources were last examined, which visits every pod.
     examined_ms: u64,
     /// When each claim that still has snapshots was found deleted.
-    deleted_ms: HashMap<Key, u64>,
+    deleted_ms: HashMap<Source, u64>,
+}
+
+/// The claim or pod whose snapshots share a retention count.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Source {
+    key: Key,
+    /// Set for a claim. The successors of a pod have other UIDs, and continue its snapshots.
+    uid: Option<String>,
+}
+
+impl Source {
+    fn new(key: Key, uid: &str) -> Self {
+        Self { uid: (key.kind != Kind::Pod).then(|| uid.to_owned()), key }
+    }
+
+    /// Returns the object, unless it is deleted. Another claim may have its name.
+    fn get<'v>(&self, view: &'v View) -> Option<&'v Arc<Record>> {
+        view.get(&self.key).filter(|record| self.uid.as_ref().is_none_or(|uid| record.has_uid(uid)))
+    }
 }
 
 /// The last time at which each class's schedule fired, by class name.
@@ -52,10 +74,14 @@ type Fired<'a> = HashMap<&'a str, u64>;
 
 impl Schedules {
     pub(super) fn plan(&mut self, view: &View, now_ms: u64, plan: &mut Plan) {
-        let mut scheduled: BTreeMap<Key, Vec<Snapshot<'_>>> = BTreeMap::new();
+        let mut scheduled: BTreeMap<Source, Vec<Snapshot<'_>>> = BTreeMap::new();
         for snapshot in lookup::all(view, None) {
             if storage_snapshots::is_scheduled(snapshot.object) {
-                scheduled.entry(snapshot.source_key()).or_default().push(snapshot);
+                let uid = storage_snapshots::source(snapshot.object).uid;
+                scheduled
+                    .entry(Source::new(snapshot.source_key(), &uid))
+                    .or_default()
+                    .push(snapshot);
             }
         }
         let fired = last_fired(view, now_ms);
@@ -68,21 +94,25 @@ impl Schedules {
             let sources =
                 view.list(Kind::PersistentVolumeClaim, None).chain(view.list(Kind::Pod, None));
             for source in sources {
-                let earlier = scheduled.get(&source.key).map_or(&[][..], Vec::as_slice);
+                let earlier = || {
+                    let own = Source::new(source.key.clone(), &source.metadata().uid);
+                    scheduled.get(&own).map_or(&[][..], Vec::as_slice)
+                };
                 take_if_due(view, source, earlier, &fired, plan);
             }
         }
-        self.deleted_ms.retain(|key, _| scheduled.contains_key(key) && view.get(key).is_none());
-        scheduled.retain(|key, _| {
-            key.kind == Kind::Pod || view.get(key).is_some() || {
-                let deleted_ms = *self.deleted_ms.entry(key.clone()).or_insert(now_ms);
+        self.deleted_ms
+            .retain(|source, _| scheduled.contains_key(source) && source.get(view).is_none());
+        scheduled.retain(|source, _| {
+            source.key.kind == Kind::Pod || source.get(view).is_some() || {
+                let deleted_ms = *self.deleted_ms.entry(source.clone()).or_insert(now_ms);
                 now_ms.saturating_sub(deleted_ms) >= DELETED_CLAIM_RETENTION_MS
             }
         });
         if !scheduled.is_empty() {
             let needed = needed_by_claims(view);
-            for (key, snapshots) in &scheduled {
-                prune(view, key, snapshots, &needed, plan);
+            for (source, snapshots) in &scheduled {
+                prune(view, source, snapshots, &needed, plan);
             }
         }
     }
@@ -111,14 +141,15 @@ pub(crate) fn policy_of<'a>(
     Some((&class.metadata.as_ref()?.name, class.snapshots.as_ref()?))
 }
 
-fn take_if_due(
+fn take_if_due<'a>(
     view: &View,
     source: &Record,
-    earlier: &[Snapshot<'_>],
+    earlier: impl FnOnce() -> &'a [Snapshot<'a>],
     fired: &Fired<'_>,
     plan: &mut Plan,
 ) {
     let Some((class, policy)) = policy_of(view, source) else { return };
+    let earlier = earlier();
     let fired_ms = fired.get(class).copied().unwrap_or(0);
     let since_ms = created_ms(earlier.last().map_or(source, |snapshot| snapshot.record));
     let is_busy = earlier.iter().any(|snapshot| snapshot.phase() == Phase::Pending);
@@ -134,7 +165,7 @@ fn take_if_due(
         let annotations = &mut snapshot.metadata.get_or_insert_default().annotations;
         annotations.insert(SANDBOX_ID.to_owned(), lifetime::sandbox_uid(pod).to_owned());
     }
-    plan.create(snapshot);
+    plan.create(source, snapshot);
 }
 
 /// Whether the source has files on a node that can be captured without memory.
@@ -170,12 +201,12 @@ fn needed_by_claims(view: &View) -> HashSet<(&str, &str)> {
 
 fn prune(
     view: &View,
-    key: &Key,
+    source: &Source,
     snapshots: &[Snapshot<'_>],
     needed: &HashSet<(&str, &str)>,
     plan: &mut Plan,
 ) {
-    let source = view.get(key);
+    let source = source.get(view);
     let retain = match source.map(|source| policy_of(view, source)) {
         None => None,
         Some(Some((_, policy))) => Some(policy.retain.unwrap_or(RETAIN_DEFAULT) as usize),
@@ -184,6 +215,9 @@ fn prune(
     };
     // The snapshot from which a source of a lost node would be restored is never pruned.
     let latest = source.and_then(|source| lookup::latest(view, source));
+    if let Some((source, latest)) = source.zip(latest) {
+        name_if_pod_is_lost(source, latest, plan);
+    }
     let starting_pod =
         source.and_then(|source| source.pod()).filter(|pod| PodPhase::of(pod) == PodPhase::Pending);
     let pod_origin =
@@ -209,6 +243,29 @@ fn prune(
     }
 }
 
+/// Tells the owner of a pod that has failed with its node, and is not recreated, about its snapshot.
+fn name_if_pod_is_lost(source: &Record, latest: &StorageSnapshot, plan: &mut Plan) {
+    let is_lost = source.pod().is_some_and(|pod| {
+        let mut policies = pod.spec.iter().flat_map(|spec| &spec.recovery);
+        PodPhase::of(pod) == PodPhase::Failed
+            && matches!(
+                InfrastructureFailure::of(pod),
+                Some(InfrastructureFailure::NodeLost | InfrastructureFailure::SandboxLost)
+            )
+            && !policies.any(|recovery| recovery.policy.parse() == Ok(RecoveryPolicy::Recreate))
+    });
+    if is_lost {
+        let name = latest.metadata.as_ref().map_or("", |metadata| &metadata.name);
+        let message = format!("the pod was lost: {}", restore_advice(source, name));
+        plan.warn(source, "SnapshotAvailable", message);
+    }
+}
+
+fn restore_advice(pod: &Record, snapshot: &str) -> String {
+    let Key { namespace, name, .. } = &pod.key;
+    format!("restore its files with `bossctl snapshot restore {name} {snapshot} -n {namespace}`")
+}
+
 fn is_marked(snapshot: &Snapshot<'_>) -> bool {
     snapshot.record.metadata().annotations.contains_key(BEFORE_RESET)
 }
@@ -226,11 +283,8 @@ fn mark_last_before_reset(source: &Record, snapshots: &[Snapshot<'_>], plan: &mu
     let mut snapshot = last.object.clone();
     let annotations = &mut snapshot.metadata.get_or_insert_default().annotations;
     annotations.insert(BEFORE_RESET.to_owned(), "true".to_owned());
-    let Key { namespace, name, .. } = &source.key;
-    let message = format!(
-        "the pod has restarted without its files: restore them with `bossctl snapshot restore {name} {} -n {namespace}`",
-        last.record.key.name
-    );
+    let advice = restore_advice(source, &last.record.key.name);
+    let message = format!("the pod has restarted without its files: {advice}");
     let event = (EventType::Warning, "SnapshotAvailable", message);
     plan.add_with_event(source, Write::update(last.record, snapshot), event);
     true

@@ -1,6 +1,7 @@
 //! Computes a pod's next action and its time, from its expiry and recovery policy. Pure.
 
 use boss_proto::{
+    hibernation,
     intent::{PodPhase, RunState},
     lifetime::{
         self, ExpiryAction, InfrastructureFailure, RECOVERY_SECONDS_DEFAULT, RecoveryPolicy,
@@ -66,7 +67,10 @@ fn expiry_action(pod: &Pod, spec: &PodSpec, pod_state: &PodState) -> Option<(u64
     let has_ended = PodPhase::of(pod).is_terminal();
     let is_applicable = match action {
         ExpiryAction::Delete => true,
-        ExpiryAction::Stop => !has_ended && state != RunState::Stopped,
+        // A stopped pod is hibernated while it moves.
+        ExpiryAction::Stop => {
+            !has_ended && hibernation::lasting_run_state(pod) != Some(RunState::Stopped)
+        }
         ExpiryAction::Suspend => !has_ended && state == RunState::Running,
     };
     is_applicable.then(|| {

@@ -167,16 +167,12 @@ fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> 
     if progress.target_node == spec.node_name {
         return Some(format!("it is on node {} already: choose another one", spec.node_name));
     }
-    let obstacle = if is_running {
-        state::obstacle(spec)
-    } else {
-        (spec.containers.len() > 1).then_some("it has more than one container")
-    };
-    if let Some(obstacle) = obstacle {
+    if let Some(obstacle) = state::obstacle(spec).filter(|_| is_running) {
         return Some(format!("{obstacle}: recreate it on the other node"));
     }
     let is_container = record.pod_summary().is_some_and(|pod| &*pod.provider == CONTAINER_PROVIDER);
-    if !can_hibernate(view, record) && (is_running || !is_container) {
+    let needs_checkpoints = is_running || !is_container || spec.containers.len() > 1;
+    if needs_checkpoints && !can_hibernate(view, record) {
         return Some(format!(
             "its provider lacks the feature hibernate: run bossctl doctor on node {}",
             spec.node_name

@@ -52,7 +52,9 @@ pub(super) fn next_step(
 /// Returns a Secret or ConfigMap that a volume requires, and that does not exist.
 fn missing_volume_source(view: &View, namespace: &str, spec: &PodSpec) -> Option<Key> {
     let mut sources = Vec::new();
-    for volume in &spec.volumes {
+    for volume in
+        spec.volumes.iter().filter(|volume| hibernation::is_mounted_after_wake(spec, &volume.name))
+    {
         sources.extend(
             volume.secret.iter().map(|source| (Kind::Secret, &source.secret_name, source.optional)),
         );

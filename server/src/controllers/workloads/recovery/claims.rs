@@ -11,15 +11,19 @@ use boss_proto::{
     pod_restart,
     recovery::VolumeRecord,
     storage_snapshots::captured_at_ms,
-    v1::{ClaimOrigin, Node, PersistentVolumeClaim},
+    v1::{ClaimOrigin, Node, ObjectReference, PersistentVolumeClaim},
 };
 use boss_raft::state::{Record, View};
 
-use super::{Inventories, Plan, Round, get_node, is_waiting};
+use super::{Inventories, Plan, Round, get_node, is_waiting, warning_about};
 use crate::{
     controllers::{
+        events::NewEvent,
         leader::Write,
-        workloads::{claim_snapshots::policy_of, storage_snapshots::lookup},
+        workloads::{
+            claim_snapshots::{policy_of, restore_advice},
+            storage_snapshots::lookup,
+        },
     },
     sessions::snapshots::is_ready,
 };
@@ -40,8 +44,7 @@ pub(super) fn plan_after_restore(round: &Round<'_>, record: &Record, plan: &mut 
     {
         return bind_to(round.view, record, (node, volume), plan);
     }
-    let has_no_files = !is_pending && (status.node_name.is_empty() || status.provisioning);
-    if !(round.is_complete() || (round.is_settled && (is_in_use || has_no_files))) {
+    if !(round.is_complete() || (round.is_settled && is_in_use)) {
         return round.warn_about_silent_nodes(record, plan);
     }
     let Key { namespace, name, .. } = &record.key;
@@ -50,7 +53,8 @@ pub(super) fn plan_after_restore(round: &Round<'_>, record: &Record, plan: &mut 
     let recreated = volumes.iter().filter(|(_, volume)| {
         volume.id != record.metadata().uid
             && volume.namespace_uid == status.namespace_uid
-            && volume.created_ms > known_ms
+            // A volume that was restored as a new claim keeps its creation time.
+            && (volume.created_ms > known_ms || !volume.is_released)
     });
     if let Some((node, volume)) = recreated.max_by_key(|(_, volume)| rank(volume)) {
         let message = format!(
@@ -61,13 +65,49 @@ pub(super) fn plan_after_restore(round: &Round<'_>, record: &Record, plan: &mut 
         warn_with_pods(round.view, record, "NewerCopy", &message, plan);
     } else if let Some((node, volume)) = newest.filter(|_| !is_in_use) {
         let message = format!(
-            "the newest files of claim {name} are in the trash of node {node}: restore them with \
+            "the newest files of claim {name} that a node still has are in the trash of node {node}: restore them with \
              `bossctl volume restore {} --node {node} -n {namespace}`",
             volume.id
         );
         warn_with_pods(round.view, record, "NewerCopy", &message, plan);
     }
     plan.release(record);
+}
+
+/// Returns the warning about a volume that is neither released nor the directory of a claim. Those
+/// of the claims that await recovery are left to [`plan_after_restore`].
+pub(super) fn orphan_warning(view: &View, node: &str, volume: &VolumeRecord) -> Option<NewEvent> {
+    let VolumeRecord { id, namespace, name, .. } = volume;
+    let claim = view.claim(namespace, name);
+    let is_accounted_for = |record: &Record| {
+        is_waiting(record)
+            || record.claim().and_then(pending_restore).is_some()
+            || (record.has_uid(id)
+                && record.assigned_node().is_some_and(|own| own.as_str() == node))
+    };
+    if volume.is_released || name.is_empty() || claim.is_some_and(|claim| is_accounted_for(claim)) {
+        return None;
+    }
+    let has_namespace = view.get(&Key::cluster(Kind::Namespace, &**namespace)).is_some();
+    let command = format!("bossctl volume restore {id} --node {node} -n {namespace}");
+    let advice = match claim {
+        Some(_) => format!("restore them as another claim with `{command} --claim {name}-{node}`"),
+        None if has_namespace => format!("restore them with `{command}`"),
+        None => {
+            format!("run `bossctl create namespace {namespace}`, and restore them with `{command}`")
+        }
+    };
+    let message = format!(
+        "node {node} has files of claim {namespace}/{name} that the restored cluster does not know: {advice}"
+    );
+    let involved_object = ObjectReference {
+        kind: Kind::PersistentVolumeClaim.to_string(),
+        // An event cannot be in a namespace that does not exist.
+        namespace: if has_namespace { namespace.clone() } else { String::new() },
+        name: name.clone(),
+        uid: id.clone(),
+    };
+    Some(warning_about(involved_object, "OrphanedVolume", message))
 }
 
 /// Returns the newest directory of the claim. One that is older than the snapshot from which the
@@ -171,7 +211,6 @@ pub(super) fn plan_for_new_disk(
         return plan.add(record, vec![Write::status(record, claim)], None);
     }
     let Some(snapshot) = lookup::latest(view, record) else { return };
-    let Key { namespace, name, .. } = &record.key;
     let snapshot_name = snapshot.metadata.as_ref().map_or("", |metadata| &metadata.name);
     if policy_of(view, record).is_some_and(|(_, policy)| policy.restore_on_node_loss) {
         rebind(&mut claim, Some(node), snapshot, RestoreReason::NodeLost);
@@ -184,10 +223,10 @@ pub(super) fn plan_for_new_disk(
         let event = ("RestoredFromSnapshot", message);
         plan.add(record, vec![Write::status(record, claim)], Some(event));
     } else {
+        let advice = restore_advice(&record.key, snapshot);
         let message = format!(
-            "node {node_name} has a new disk without the files of claim {name}: restore its newest snapshot as another claim \
-             with `bossctl volume restore --snapshot {snapshot_name} -n {namespace} --claim {name}-restored`, or under its own \
-             name after you delete the claim and its pods"
+            "node {node_name} has a new disk without the files of claim {}: {advice}",
+            record.key.name
         );
         warn_with_pods(view, record, "VolumeLost", &message, plan);
     }

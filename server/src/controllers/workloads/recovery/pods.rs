@@ -2,6 +2,7 @@
 //! successor on a node, or a later hibernation in the bucket. Pure.
 
 use boss_proto::{
+    claims::{RestoreReason, rebind},
     hibernation,
     ids::{NodeName, Uid},
     intent::RunState,
@@ -62,11 +63,11 @@ pub(super) fn plan(round: &Round<'_>, record: &Record, plan: &mut Plan) {
             let is_hibernated = other.run_state == RunState::Hibernated.as_str();
             let upload = other.upload.as_ref().filter(|_| is_hibernated);
             if let Some(upload) = upload.filter(|_| has_key) {
-                return store_in_bucket(round, record, other, upload, plan);
+                return store_in_bucket(round, record, (node, other), upload, plan);
             }
             let newest_copy = if upload.is_some() {
-                "Its newest state is in the bucket, under a key that only a later backup has: get one with \
-                 `bossctl cluster snapshot fetch`, and restore that"
+                "Its newest state is in the bucket, under a key that only a later backup has: restore the one \
+                 that the NewerBackup event names"
             } else {
                 "No node has a newer copy, so it was probably deleted"
             };
@@ -144,30 +145,73 @@ fn misfit(view: &View, record: &Record, pod: &Pod, node: &str) -> Option<String>
     Some(feasible::explain(&rejected))
 }
 
-/// Registers the upload again, and replaces the pod with one that wakes from it.
+/// Registers the uploads of the pod and its claims again, and replaces the pod with one that wakes
+/// from them.
 fn store_in_bucket(
     round: &Round<'_>,
     record: &Record,
-    other: &PodRecord,
+    (node, other): (&str, &PodRecord),
     upload: &Upload,
     plan: &mut Plan,
 ) {
+    let spec = StorageSnapshotSpec {
+        pod_name: record.key.name.clone(),
+        source_uid: other.uid.clone(),
+        ..StorageSnapshotSpec::default()
+    };
+    let mut writes = Vec::new();
+    let snapshot = register(record, upload, spec, &mut writes);
+    let mut pod = successor(round, record, other);
+    for name in pod.spec.iter().flat_map(references::claims) {
+        let Some(claim) = round.view.claim(&record.key.namespace, name) else { continue };
+        let uid = &claim.metadata().uid;
+        // A claim that other pods use has stayed on its node.
+        let mut volumes = round.volumes.get(name).into_iter().flatten();
+        let has_stayed = volumes.any(|(_, volume)| volume.id == *uid && !volume.is_trashed);
+        let upload = round.inventories.upload_of(node, uid).filter(|_| !has_stayed);
+        let Some((upload, mut updated)) = upload.zip(claim.claim().cloned()) else { continue };
+        let spec = StorageSnapshotSpec {
+            claim_name: name.to_owned(),
+            source_uid: uid.clone(),
+            ..StorageSnapshotSpec::default()
+        };
+        let snapshot = register(record, upload, spec, &mut writes);
+        rebind(&mut updated, None, &snapshot, RestoreReason::Moved);
+        writes.push(Write::status(claim, updated));
+        plan.claims_in_bucket.insert(claim.key.clone());
+    }
+    pod.metadata.get_or_insert_default().uid = Uid::random().to_string();
+    pod.spec.get_or_insert_default().hibernation.get_or_insert_default().location =
+        hibernation::Location::Bucket.to_string();
+    let status = PodStatus {
+        sandbox_uid: other.sandbox_id.clone(),
+        provider: other.provider.clone(),
+        restored_from: snapshot.metadata.unwrap_or_default().name,
+        ..PodStatus::default()
+    };
+    let create = Write::create(pod).with_state(RunState::Hibernated.as_str(), status);
+    writes.extend(replace(round.view, record, create));
+    let message = "the sandbox was stored in the bucket after the backup, and wakes in that state";
+    plan.add(record, writes, Some(("Recovered", message.to_owned())));
+}
+
+/// Adds the writes that create the StorageSnapshot of an upload for the pod, and returns it.
+fn register(
+    pod: &Record,
+    upload: &Upload,
+    spec: StorageSnapshotSpec,
+    writes: &mut Vec<Write>,
+) -> StorageSnapshot {
     let captured = upload.captured.clone().unwrap_or_default();
-    let name = format!("hibernation-{}", upload.snapshot_uid);
     let snapshot = StorageSnapshot {
         metadata: Some(ObjectMeta {
-            name: name.clone(),
-            namespace: record.key.namespace.clone(),
+            name: format!("hibernation-{}", upload.snapshot_uid),
+            namespace: pod.key.namespace.clone(),
             uid: upload.snapshot_uid.clone(),
-            annotations: [(FOR_POD.to_owned(), record.key.name.clone())].into(),
+            annotations: [(FOR_POD.to_owned(), pod.key.name.clone())].into(),
             ..ObjectMeta::default()
         }),
-        spec: Some(StorageSnapshotSpec {
-            pod_name: record.key.name.clone(),
-            source_uid: other.uid.clone(),
-            location: Location::Bucket.to_string(),
-            ..StorageSnapshotSpec::default()
-        }),
+        spec: Some(StorageSnapshotSpec { location: Location::Bucket.to_string(), ..spec }),
         status: Some(StorageSnapshotStatus {
             phase: Phase::Ready.to_string(),
             captured_at: Some(lifetime::timestamp(captured.captured_at_ms)),
@@ -178,24 +222,10 @@ fn store_in_bucket(
         }),
         ..StorageSnapshot::default()
     };
-    let mut pod = successor(round, record, other);
-    pod.metadata.get_or_insert_default().uid = Uid::random().to_string();
-    pod.spec.get_or_insert_default().hibernation.get_or_insert_default().location =
-        hibernation::Location::Bucket.to_string();
-    let status = PodStatus {
-        sandbox_uid: other.sandbox_id.clone(),
-        provider: other.provider.clone(),
-        restored_from: name,
-        ..PodStatus::default()
-    };
-    let mut writes = vec![
-        Write::create(snapshot.clone()),
-        Action::UpdateStatus(UpdateStatus { object: Some(snapshot.into()) }).into(),
-    ];
-    let create = Write::create(pod).with_state(RunState::Hibernated.as_str(), status);
-    writes.extend(replace(round.view, record, create));
-    let message = "the sandbox was stored in the bucket after the backup, and wakes in that state";
-    plan.add(record, writes, Some(("Recovered", message.to_owned())));
+    writes.push(Write::create(snapshot.clone()));
+    writes
+        .push(Action::UpdateStatus(UpdateStatus { object: Some(snapshot.clone().into()) }).into());
+    snapshot
 }
 
 /// Builds the successor from the admitted pod of the backup. A node's record decides only which
