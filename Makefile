@@ -156,6 +156,7 @@ test-long: deps
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 	$(MAKE) explore MINUTES=20
+	$(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --microvms
 	$(MAKE) test-dist
 	$(MAKE) test-emulated-host
 
@@ -163,10 +164,12 @@ test-long: deps
 ON_CGROUP_V2 := package(boss-node) and test(/^conformance::providers::(process|container|oci)::/) and not test(/::long::/)
 ON_KVM := (package(boss-chaos-tests) and test(/::kvm::/)) or (package(boss-node) and test(/^conformance::providers::vm::.*::the_short_set/))
 
-# Test the providers on an emulated host with cgroup v2 and KVM; needs root.
+# Test the providers, and explore, on an emulated host with cgroup v2 and KVM; needs root.
 test-emulated-host: deps
 	chaos-tests/emulated-host/test '$(ON_CGROUP_V2)'
 	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM)'
+	$(CARGO) build --locked --workspace --bins
+	chaos-tests/emulated-host/run $(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --shrink 0 --out /tmp/reports
 
 # Test every way to install Boss, outside the checkout; needs root.
 test-dist: test-packages test-cargo

@@ -21,7 +21,12 @@ pub use self::{
     pairs::Pairs,
     step::Step,
 };
-use self::{operations::Scope, step::Generator, surroundings::image, world::World};
+use self::{
+    operations::{CREATE_MICROVM, Scope},
+    step::Generator,
+    surroundings::image,
+    world::World,
+};
 use crate::{binaries, net};
 
 /// The steps with which random runs end, by the remainder of their seed.
@@ -43,9 +48,20 @@ pub enum Plan<'a> {
         steps: usize,
         /// The names of operations to leave out.
         without: &'a [String],
+        /// Whether most sandboxes are microVMs.
+        microvms: bool,
     },
     /// The steps of an earlier run. Those that do not apply are skipped.
     Replay(&'a [Step]),
+}
+
+impl Plan<'_> {
+    fn has_microvms(self) -> bool {
+        match self {
+            Self::Random { microvms, .. } => microvms,
+            Self::Replay(steps) => steps.iter().any(|step| step.operation.name == CREATE_MICROVM),
+        }
+    }
 }
 
 /// The result of a run, which ends at its first fault.
@@ -87,7 +103,7 @@ pub fn unsupported_reason() -> Option<String> {
 /// Runs a plan on a new cluster. After a fault, `report` has the commands and all logs.
 pub fn run(plan: Plan<'_>, report: &Path) -> io::Result<Outcome> {
     let (outcome, directory) = net::in_new_namespaces(async || {
-        let mut world = Box::pin(World::start()).await?;
+        let mut world = Box::pin(World::start(plan.has_microvms())).await?;
         let mut steps = Vec::new();
         let result = AssertUnwindSafe(run_steps(&mut world, plan, &mut steps)).catch_unwind().await;
         // The harness panics if a server or a node does not return.
@@ -111,7 +127,7 @@ pub fn run(plan: Plan<'_>, report: &Path) -> io::Result<Outcome> {
 async fn run_steps(world: &mut World, plan: Plan<'_>, done: &mut Vec<Step>) -> Result<(), Fault> {
     let last_steps = match plan {
         Plan::Replay(steps) => steps.to_vec(),
-        Plan::Random { seed, steps, without } => {
+        Plan::Random { seed, steps, without, .. } => {
             let mut generator = Generator::new(seed, without);
             while let Some(step) = generator.next(&world.model).filter(|_| done.len() < steps) {
                 run_step(world, step, done).await?;

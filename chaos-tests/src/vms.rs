@@ -45,8 +45,18 @@ pub async fn wait_for_provider(
     name: &str,
     predicate: impl Fn(&v1::Provider) -> bool,
 ) -> v1::Provider {
+    wait_for_provider_of(cluster, 0, name, predicate).await
+}
+
+/// Like [`wait_for_provider`], for the node with this index.
+pub async fn wait_for_provider_of(
+    cluster: &Cluster,
+    index: usize,
+    name: &str,
+    predicate: impl Fn(&v1::Provider) -> bool,
+) -> v1::Provider {
     let check = async || {
-        let node = cluster.admin().get::<v1::Node>("", cluster.node_name(0)).await;
+        let node = cluster.admin().get::<v1::Node>("", cluster.node_name(index)).await;
         let status = node.ok().and_then(|node| node.status).unwrap_or_default();
         let providers = status.runtime_capabilities.unwrap_or_default().providers;
         let provider =

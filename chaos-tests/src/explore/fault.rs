@@ -36,15 +36,10 @@ pub struct Fault {
 
 /// Faults that are not fixed yet: a part of the summary or the detail, and a description. They end
 /// a run and are reported, but do not fail the exploration.
-const KNOWN: [(&str, &str); 8] = [
+const KNOWN: [(&str, &str); 6] = [
     ("usage differs from the quota", "usage does not count volume snapshots"),
     ("the disks hold more than usage shows", "usage does not count checkpoints"),
     ("(Evicted)", "what Boss writes to a nearly full disk causes an eviction"),
-    ("stopped in silence at a quota", "a schedule that reaches a quota reports nothing"),
-    (
-        "the snapshots of a deleted claim are gone",
-        "a new claim displaces the snapshots of its name",
-    ),
     ("listed twice", "a webhook gets its own output in a derived pod"),
     ("a build step has only one container", "an injected sidecar stops builds"),
     ("`bossctl run` does not return", "`run` follows an injected sidecar"),

@@ -40,10 +40,12 @@ pub(super) struct Model {
     pub(super) quotas: BTreeSet<&'static str>,
     /// The admission webhook of each tenant.
     pub(super) webhooks: BTreeMap<&'static str, Webhook>,
+    pub(super) has_microvms: bool,
     pub(super) is_disk_filled: bool,
     pub(super) is_bucket_throttled: bool,
     pub(super) has_lost_node: bool,
     pub(super) was_restored: bool,
+    pub(super) was_image_replaced: bool,
     /// The objects of the last backup of the cluster.
     pub(super) backup: Option<Versions>,
 }
@@ -99,6 +101,7 @@ pub(super) enum State {
 pub(super) struct Sandbox {
     pub(super) name: String,
     pub(super) origin: Origin,
+    pub(super) is_microvm: bool,
     /// The sandbox ID, which stays when a move or a restore replaces the pod.
     pub(super) id: String,
     pub(super) node: String,
@@ -142,7 +145,7 @@ pub(super) struct Claim {
 pub(super) struct PodSnapshot {
     /// The ID of the sandbox that it was taken of.
     pub(super) source: String,
-    /// Whether its command is the counter.
+    /// Whether it is of a container whose command is the counter.
     pub(super) has_command: bool,
     pub(super) contents: Contents,
 }
@@ -232,6 +235,17 @@ impl Model {
         let claim = self.claim_of(slot).and_then(|claim| self.claims.get(&claim));
         files.extend(claim.iter().flat_map(|claim| claim.files.clone()));
         files
+    }
+}
+
+impl Sandbox {
+    /// What a snapshot or a fork gets if it does not ask for memory. That of a microVM always has it.
+    pub(super) fn default_copy(&self) -> Contents {
+        if self.is_microvm {
+            Contents { was_restored: true, ..self.contents.clone() }
+        } else {
+            self.contents.without_memory()
+        }
     }
 }
 

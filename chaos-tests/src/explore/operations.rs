@@ -7,7 +7,7 @@ use super::{fault::Fault, model::Model, step::Step, world::World};
 
 /// An operation on one sandbox with the weight 2, from its name, its condition and an async function.
 macro_rules! operation {
-    ($name:literal, $applies:expr, $run:path) => {
+    ($name:expr, $applies:expr, $run:path) => {
         super::Operation {
             name: $name,
             weight: 2,
@@ -24,6 +24,7 @@ mod backups;
 mod builds;
 mod create;
 mod delete;
+mod disasters;
 mod files;
 mod forks;
 mod hibernation;
@@ -40,6 +41,9 @@ mod snapshots;
 mod usage;
 mod volumes;
 
+/// The name of the operation that needs nodes with microVMs.
+pub(super) const CREATE_MICROVM: &str = "create-microvm";
+
 /// All operations.
 pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
     [
@@ -48,6 +52,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
         builds::OPERATIONS,
         create::OPERATIONS,
         delete::OPERATIONS,
+        disasters::OPERATIONS,
         files::OPERATIONS,
         forks::OPERATIONS,
         hibernation::OPERATIONS,

@@ -27,6 +27,7 @@ use crate::{
     moves::{configure_criu, wait_for_hibernation},
     net::namespaces::run,
     serve::Serve,
+    vms,
 };
 
 /// The number of nodes.
@@ -35,6 +36,10 @@ pub(super) const NODES: usize = 2;
 pub(super) const SCHEDULED_CLASS: &str = "scheduled";
 /// The name of each tenant's Secret.
 pub(super) const SECRET: &str = "api";
+/// The size of a node's disk.
+const DISK_BYTES: u64 = 800 << 20;
+/// The same with microVMs, whose checkpoints include a kernel's memory.
+const MICROVM_DISK_BYTES: u64 = 3 << 30;
 /// How long a command may take before it counts as hanging.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -60,7 +65,7 @@ pub(super) struct World {
 
 impl World {
     /// Starts a server, the nodes and a bucket. Call it within new namespaces.
-    pub(super) async fn start() -> io::Result<Self> {
+    pub(super) async fn start(has_microvms: bool) -> io::Result<Self> {
         run(Command::new("ip").args(["link", "set", "lo", "up"]))?;
         let missing = || io::Error::other("a tool is missing: run `make deps` as root");
         let bucket = Bucket::start().await.ok_or_else(missing)?;
@@ -72,17 +77,24 @@ impl World {
             bucket.server_config().replace(&bucket.address(), &throttle.address.to_string());
         fs::write(&config, fs::read_to_string(&config)? + &section)?;
         configure_criu(&cluster, &criu::program().ok_or_else(missing)?);
+        if has_microvms {
+            // The KVM self-test takes seconds after each boot where KVM does not work.
+            let has_kvm = std::env::var_os("BOSS_TEST_KVM").is_some();
+            let accelerator = if has_kvm { "kvm" } else { "emulation" };
+            cluster
+                .configure_nodes(&format!("[providers.microvm]\naccelerator = '{accelerator}'\n"));
+        }
         let mut hosts = Vec::new();
+        let disk_bytes = if has_microvms { MICROVM_DISK_BYTES } else { DISK_BYTES };
         for index in 0..NODES {
-            let mut host = Host::new(&cluster, index)?;
+            let mut host = Host::new(&cluster, index, disk_bytes)?;
             host.boot(&mut cluster).await?;
             hosts.push(host);
         }
         let webhooks = Webhooks::start(&tasks, &cluster).await?;
         let cluster = Box::pin(cluster.bring_up()).await;
-        wait_for_hibernation(&cluster, NODES).await;
         let mut world = Self {
-            model: Model::default(),
+            model: Model { has_microvms, ..Model::default() },
             commands: Vec::new(),
             hosts,
             throttle,
@@ -95,10 +107,20 @@ impl World {
             _bucket: bucket,
             cluster,
         };
+        world.wait_for_providers().await;
         image::write(&world.bossctl.home().join("probe.tar"), 0)?;
         world.create_tenants().await.map_err(|fault| io::Error::other(fault.to_string()))?;
         world.initial_bytes = world.hosts.iter().map(Host::used_bytes).sum();
         Ok(world)
+    }
+
+    /// Waits until the self-tests of all nodes have passed.
+    pub(super) async fn wait_for_providers(&self) {
+        wait_for_hibernation(&self.cluster, NODES).await;
+        for index in (0..NODES).filter(|_| self.model.has_microvms) {
+            vms::wait_for_provider_of(&self.cluster, index, "microvm", |provider| provider.healthy)
+                .await;
+        }
     }
 
     async fn create_tenants(&mut self) -> Result<(), Fault> {

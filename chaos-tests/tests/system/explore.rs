@@ -1,5 +1,7 @@
 //! Runs a few fixed seeds of `boss-chaos explore`. `make explore` runs fresh ones.
 
+mod long;
+
 use boss_base::skip;
 use boss_chaos_tests::{
     explore::{self, Plan},
@@ -13,7 +15,8 @@ fn random_operations_of_fixed_seeds_keep_every_guarantee() {
     }
     for seed in [1, 2, 3] {
         let report = run_dir::root().join("reports").join(format!("explore-seed-{seed}"));
-        let outcome = explore::run(Plan::Random { seed, steps: 10, without: &[] }, &report);
+        let outcome =
+            explore::run(Plan::Random { seed, steps: 10, without: &[], microvms: false }, &report);
         let outcome = outcome.expect("the cluster starts");
         assert!(outcome.fault.is_none(), "{}# logs: {}", outcome.script(), report.display());
     }

@@ -20,8 +20,11 @@ pub(crate) struct Explore {
     /// Leave out these operations
     #[arg(long, value_delimiter = ',', value_name = "OPERATION", value_parser = operation_name)]
     without: Vec<String>,
+    /// Make most sandboxes microVMs
+    #[arg(long)]
+    microvms: bool,
     /// Run these steps once, instead of random ones
-    #[arg(long, value_delimiter = ',', value_name = "STEP", conflicts_with_all = ["minutes", "seed", "steps", "without"])]
+    #[arg(long, value_delimiter = ',', value_name = "STEP", conflicts_with_all = ["minutes", "seed", "steps", "without", "microvms"])]
     replay: Vec<Step>,
     /// Maximum number of runs to shrink each new fault, after the exploration
     #[arg(long, default_value_t = 30, value_name = "RUNS")]
@@ -48,7 +51,12 @@ pub(crate) fn run(args: &Explore) -> Result<bool, String> {
     for seed in args.seed.unwrap_or_else(|| SystemClock.unix_seconds()).. {
         let (plan, name) = if args.replay.is_empty() {
             (
-                Plan::Random { seed, steps: args.steps, without: &args.without },
+                Plan::Random {
+                    seed,
+                    steps: args.steps,
+                    without: &args.without,
+                    microvms: args.microvms,
+                },
                 format!("seed-{seed}"),
             )
         } else {

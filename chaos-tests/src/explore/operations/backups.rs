@@ -12,6 +12,7 @@ use crate::explore::{
     step::Step,
     world::{World, meta},
 };
+use crate::wait;
 
 pub(super) const OPERATIONS: &[Operation] = &[
     operation!("backup", |model, _| model.backup.is_none(), backup).on_cluster().weight(6),
@@ -32,6 +33,7 @@ async fn restore(world: &mut World, step: Step) -> Done {
     let newest = versions(world).await;
     let saved = world.model.backup.take().expect("the operation applies");
     restore_server(world).await?;
+    kills::wait_for_agents(world).await?;
     world.model.was_restored = true;
     limits::lift(world, step).await?;
     for tenant in TENANTS {
@@ -79,7 +81,13 @@ async fn restore(world: &mut World, step: Step) -> Done {
             if world.get::<v1::PersistentVolumeClaim>(key.0, &key.1).await.is_some() {
                 world.must(key.0, &format!("delete pvc {}", key.1)).await?;
             }
+            let is_named = saved.claims.contains_key(&key) || is_named(world, &key, uid).await;
             volumes::restore(world, key.0, &format!("{uid} --node {node}"), claim.files).await?;
+            if !is_named {
+                return Err(
+                    Guarantee::NoSilentLoss.violated("a new claim is gone in silence", key.1)
+                );
+            }
         }
     }
     for key in
@@ -107,7 +115,7 @@ async fn versions(world: &World) -> Versions {
 }
 
 /// Follows the manual's steps for a restore in place.
-async fn restore_server(world: &mut World) -> Done {
+pub(super) async fn restore_server(world: &mut World) -> Done {
     let id = 100 + world.commands.len();
     let server = world.cluster.addresses(1).clone();
     let directory = world.cluster.layout().server_directory(&server);
@@ -139,7 +147,7 @@ async fn restore_server(world: &mut World) -> Done {
         .expect("the configuration is writable");
     world.cluster.start_server(1);
     world.cluster.wait_for_server(1).await;
-    kills::wait_for_agents(world).await
+    Ok(())
 }
 
 /// Uses a sandbox that has changed since the backup. It may have its newest state, which this
@@ -168,6 +176,15 @@ async fn check_changed_sandbox(world: &mut World, slot: usize) -> Result<bool, F
         if is_warned { Ok(false) } else { Err(fault.clone()) }
     })
     .await
+}
+
+/// Whether an event comes that names the volume of a claim.
+async fn is_named(world: &World, claim: &Key, volume: &str) -> bool {
+    let check = async || {
+        let warnings = world.warnings(claim.0, &claim.1).await;
+        wait::holds(warnings.iter().any(|event| event.message.contains(volume)), "none does")
+    };
+    wait::until("an event names the volume", checks::PATIENCE, check).await.is_ok()
 }
 
 /// Checks that no event recommends an older copy of a claim than that on `node`.

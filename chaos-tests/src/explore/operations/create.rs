@@ -3,7 +3,7 @@
 use boss_proto::v1;
 use serde_json::{Value, json};
 
-use super::{Done, Operation};
+use super::{CREATE_MICROVM, Done, Operation};
 use crate::explore::{
     checks::{self, PROBE},
     fault::{Fault, Guarantee},
@@ -15,6 +15,9 @@ use crate::explore::{
 
 pub(super) const OPERATIONS: &[Operation] = &[
     operation!("create", Model::is_free, create).essential().weight(40),
+    operation!(CREATE_MICROVM, |model, slot| model.has_microvms && model.is_free(slot), create)
+        .essential()
+        .weight(200),
     operation!("docker-run", Model::is_free, docker_run).weight(8),
     operation!("e2b-create", Model::is_free, e2b_create).weight(8),
     operation!("run-once", |_, _| true, run_once).weight(1),
@@ -36,6 +39,11 @@ async fn create(world: &mut World, step: Step) -> Done {
     let tenant = tenant(step.slot);
     let mut sandbox = Sandbox { name: name_of(step.slot), ..Sandbox::default() };
     let mut pod = object("Pod", &sandbox.name, json!({ "spec": pod_spec(image::NAME) }));
+    sandbox.is_microvm = step.operation.name == CREATE_MICROVM;
+    if sandbox.is_microvm {
+        pod["spec"]["sandboxClass"] = "microvm".into();
+        pod["spec"]["containers"][0]["resources"]["limits"]["memory"] = "160Mi".into();
+    }
     let mut volumes = Vec::new();
     let mut mounts = Vec::new();
     if step.pick(0, &[true, true, false]) {

@@ -1,9 +1,12 @@
-//! Writes, renames and deletes files in the root file system, the claim and the tmpfs.
+//! Writes, renames, copies and deletes files in the root file system, the claim and the tmpfs.
+
+use std::fs;
 
 use super::{Done, Operation};
 use crate::explore::{
     checks::{PROBE, target},
-    model::{CLAIM, Model, ROOT, TMPFS, tenant},
+    fault::Guarantee,
+    model::{CLAIM, Model, ROOT, State, TMPFS, tenant},
     step::Step,
     world::World,
 };
@@ -20,11 +23,34 @@ pub(super) const OPERATIONS: &[Operation] = &[
         |model, slot| model.is_running(slot) && model.sandboxes[&slot].has_tmpfs,
         fill_memory
     ),
+    operation!("copy-from-stopped", |model, slot| stopped_file(model, slot).is_some(), copy)
+        .essential()
+        .weight(6),
     operation!("replace-directory", has_shell, replace_directory).essential().weight(4),
 ];
 
 fn has_shell(model: &Model, slot: usize) -> bool {
     model.is_running(slot) && model.sandboxes[&slot].contents.runs("shell")
+}
+
+/// A file in the root file system of a stopped sandbox, with its token.
+fn stopped_file(model: &Model, slot: usize) -> Option<(&String, &String)> {
+    let sandbox = model.sandboxes.get(&slot).filter(|sandbox| sandbox.state == State::Stopped)?;
+    sandbox.contents.files.iter().find(|(path, _)| path.starts_with(ROOT) && model.can_start(slot))
+}
+
+async fn copy(world: &mut World, step: Step) -> Done {
+    let (path, token) = stopped_file(&world.model, step.slot).expect("the operation applies");
+    let (path, token) = (path.clone(), format!("{token} "));
+    let line = format!("cp {}:{path} copied", target(world, step.slot).await);
+    if world.attempt(tenant(step.slot), &line, &[]).await?.is_none() {
+        return Ok(());
+    }
+    let content = fs::read(world.bossctl.home().join("copied")).unwrap_or_default();
+    if content.starts_with(token.as_bytes()) {
+        return Ok(());
+    }
+    Err(Guarantee::NoSilentLoss.violated("a stopped sandbox's file has other content", path))
 }
 
 async fn write(world: &mut World, step: Step) -> Done {

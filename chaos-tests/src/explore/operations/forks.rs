@@ -21,8 +21,7 @@ fn can_fork(model: &Model, slot: usize) -> bool {
 async fn files_only(world: &mut World, step: Step) -> Done {
     let source = world.model.sandboxes[&step.slot].clone();
     let name = world.attempt(tenant(step.slot), &format!("fork {}", source.name), &[]).await?;
-    let contents = source.contents.without_memory();
-    adopt(world, step, name, contents).await
+    adopt(world, step, name, source.default_copy()).await
 }
 
 async fn with_memory(world: &mut World, step: Step) -> Done {

@@ -14,6 +14,7 @@ async fn replace(world: &mut World, step: Step) -> Done {
     image::write(&world.bossctl.home().join("probe.tar"), version)
         .expect("the run directory is writable");
     world.must("", "image import probe.tar").await?;
+    world.model.was_image_replaced = true;
     if step.flip(0) { prune(world, step).await } else { Ok(()) }
 }
 

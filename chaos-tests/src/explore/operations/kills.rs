@@ -43,6 +43,6 @@ pub(super) async fn wait_for_agents(world: &mut World) -> Done {
         })
         .await?;
     }
-    crate::moves::wait_for_hibernation(&world.cluster, NODES).await;
+    world.wait_for_providers().await;
     Ok(())
 }

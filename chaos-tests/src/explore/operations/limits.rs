@@ -7,7 +7,7 @@ use super::{Done, Operation};
 use crate::explore::{
     model::{Model, TENANTS, Webhook, tenant},
     step::Step,
-    surroundings::{hosts::DISK_BYTES, webhooks},
+    surroundings::webhooks,
     world::{World, object},
 };
 
@@ -58,10 +58,9 @@ async fn reach_quota(world: &mut World, step: Step) -> Done {
 
 async fn add_webhook(world: &mut World, step: Step) -> Done {
     let tenant = tenant(step.slot);
-    let webhook = step.pick(
-        0,
-        &[Webhook::AddVolume, Webhook::AppendSidecar, Webhook::PrependSidecar, Webhook::Deny],
-    );
+    let all = [Webhook::AddVolume, Webhook::Deny, Webhook::AppendSidecar, Webhook::PrependSidecar];
+    // A microVM has no sidecars.
+    let webhook = step.pick(0, &all[..if world.model.has_microvms { 2 } else { all.len() }]);
     world.apply("", world.webhooks.configuration(tenant, webhook)).await?;
     world.model.webhooks.insert(tenant, webhook);
     Ok(())
@@ -69,8 +68,9 @@ async fn add_webhook(world: &mut World, step: Step) -> Done {
 
 /// Leaves enough room above the threshold of disk pressure for all that sandboxes write themselves.
 async fn fill_disks(world: &mut World, _: Step) -> Done {
-    let free_bytes = DISK_BYTES / 20 + (25 << 20);
-    world.note(format!("fill each node's disk of {DISK_BYTES} bytes until {free_bytes} are free"));
+    let disk_bytes = world.hosts[0].disk_bytes;
+    let free_bytes = disk_bytes / 20 + (25 << 20);
+    world.note(format!("fill each node's disk of {disk_bytes} bytes until {free_bytes} are free"));
     for host in &world.hosts {
         host.leave_free(Some(free_bytes)).expect("the disk can be filled");
     }

@@ -22,9 +22,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
 async fn reboot(world: &mut World, step: Step) -> Done {
     let (index, slots) = power_off(world, step).await?;
     let earlier = warning_count(world, &slots).await;
-    boot(world, index).await?;
+    boot(world, index).await;
+    kills::wait_for_agents(world).await?;
     for (slot, warnings) in slots.into_iter().zip(earlier) {
-        if world.model.is_in(slot, &[State::Running, State::Suspended]) {
+        let sandbox = world.model.sandboxes.get_mut(&slot).expect("the sandbox exists");
+        if sandbox.is_microvm && sandbox.state == State::Suspended {
+            // Its memory is on the disk.
+            sandbox.contents.was_restored = true;
+        } else if matches!(sandbox.state, State::Running | State::Suspended) {
             expect_reported_loss(world, slot, warnings).await?;
         }
     }
@@ -49,7 +54,8 @@ async fn lose_node(world: &mut World, step: Step) -> Done {
     if step.flip(0) {
         world.must("", &format!("delete node {node}")).await?;
     }
-    boot(world, index).await?;
+    boot(world, index).await;
+    kills::wait_for_agents(world).await?;
     world.must("", "image import probe.tar").await?;
     for (slot, warnings) in slots.into_iter().zip(earlier) {
         let sandbox = &world.model.sandboxes[&slot];
@@ -91,11 +97,10 @@ async fn power_off(world: &mut World, step: Step) -> Result<(usize, Vec<usize>),
     Ok((index, slots))
 }
 
-async fn boot(world: &mut World, index: usize) -> Done {
+pub(super) async fn boot(world: &mut World, index: usize) {
     world.note(format!("boot {}", world.cluster.node_name(index)));
     world.hosts[index].boot(&mut world.cluster).await.expect("the namespace can be created");
     world.cluster.start_node(index);
-    kills::wait_for_agents(world).await
 }
 
 async fn warning_count(world: &World, slots: &[usize]) -> Vec<u32> {

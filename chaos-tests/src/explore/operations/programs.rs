@@ -23,7 +23,9 @@ fn lacks(model: &Model, slot: usize, program: &str) -> bool {
 }
 
 async fn sqlite(world: &mut World, step: Step) -> Done {
-    let is_on_claim = world.model.claim_of(step.slot).is_some() && step.flip(0);
+    let sandbox = &world.model.sandboxes[&step.slot];
+    // A restored microVM loses the files that it had open in volumes.
+    let is_on_claim = sandbox.claim.is_some() && !sandbox.is_microvm && step.flip(0);
     start(world, step.slot, "sqlite", if is_on_claim { CLAIM } else { ROOT }).await
 }
 

@@ -57,7 +57,10 @@ async fn change(
 }
 
 async fn stop(world: &mut World, step: Step) -> Done {
-    if change(world, step, ["stop -t 0", "stop -t 0"], State::Stopped).await? {
+    // A microVM that is killed loses its last writes.
+    let verb =
+        if world.model.sandboxes[&step.slot].is_microvm { "stop -t 60" } else { "stop -t 0" };
+    if change(world, step, [verb, verb], State::Stopped).await? {
         world
             .model
             .sandboxes

@@ -10,12 +10,7 @@ use crate::explore::{
 };
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    operation!(
-        "snapshot",
-        |model, slot| model.is_in(slot, &[State::Running, State::Stopped]),
-        files_only
-    )
-    .weight(3),
+    operation!("snapshot", can_be_saved, files_only).weight(3),
     operation!("snapshot-with-memory", Model::is_running, with_memory).weight(3),
     operation!(
         "restore",
@@ -31,6 +26,11 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .weight(20),
     operation!("delete-snapshot", |model, slot| any(model, slot).is_some(), delete).weight(1),
 ];
+
+fn can_be_saved(model: &Model, slot: usize) -> bool {
+    model.is_running(slot)
+        || (model.is_in(slot, &[State::Stopped]) && !model.sandboxes[&slot].is_microvm)
+}
 
 fn any(model: &Model, slot: usize) -> Option<&Key> {
     model.pod_snapshots.keys().find(|key| key.0 == tenant(slot))
@@ -62,7 +62,7 @@ pub(super) async fn memory_obstacles(world: &World, slot: usize) -> Vec<&'static
 }
 
 async fn files_only(world: &mut World, step: Step) -> Done {
-    let contents = world.model.sandboxes[&step.slot].contents.without_memory();
+    let contents = world.model.sandboxes[&step.slot].default_copy();
     take(world, step, step.pick(1, &["", "", " --bucket"]), contents, &[]).await
 }
 
@@ -88,7 +88,7 @@ async fn take(
         format!("snapshot create {} {}{options}", checks::target(world, step.slot).await, key.1);
     if world.attempt(key.0, &line, obstacles).await?.is_some() {
         let source = &world.model.sandboxes[&step.slot];
-        let has_command = source.origin.runs_counter();
+        let has_command = source.origin.runs_counter() && !source.is_microvm;
         world
             .model
             .pod_snapshots

@@ -20,8 +20,6 @@ use crate::{
     run_dir, wait,
 };
 
-/// The size of a node's disk. The node is under pressure below a twentieth of it.
-pub(in crate::explore) const DISK_BYTES: u64 = 800 << 20;
 /// The file that stands for other programs' data on a disk.
 const FILLER: &str = "other-data";
 
@@ -30,16 +28,22 @@ pub(in crate::explore) struct Host {
     index: usize,
     /// The node's state directory.
     pub(in crate::explore) disk: PathBuf,
+    /// The size of the disk. The node is under pressure below a twentieth of it.
+    pub(in crate::explore) disk_bytes: u64,
     /// The process that keeps the mount namespace of the current boot.
     holder: Option<Process>,
 }
 
 impl Host {
     /// Mounts the disk of a node that has not started yet. Call it within new namespaces.
-    pub(in crate::explore) fn new(cluster: &Cluster, index: usize) -> io::Result<Self> {
+    pub(in crate::explore) fn new(
+        cluster: &Cluster,
+        index: usize,
+        disk_bytes: u64,
+    ) -> io::Result<Self> {
         let disk = cluster.node_state_dir(index);
         fs::create_dir_all(&disk)?;
-        let host = Self { index, disk, holder: None };
+        let host = Self { index, disk, disk_bytes, holder: None };
         host.mount_disk()?;
         Ok(host)
     }
@@ -115,7 +119,7 @@ impl Host {
     /// The bytes that Boss stores on the disk.
     pub(in crate::explore) fn used_bytes(&self) -> u64 {
         let filler = fs::metadata(self.disk.join(FILLER)).map_or(0, |file| file.len());
-        DISK_BYTES.saturating_sub(self.free_bytes() + filler)
+        self.disk_bytes.saturating_sub(self.free_bytes() + filler)
     }
 
     fn free_bytes(&self) -> u64 {
@@ -123,7 +127,7 @@ impl Host {
     }
 
     fn mount_disk(&self) -> io::Result<()> {
-        let options = format!("size={DISK_BYTES},mode=700");
+        let options = format!("size={},mode=700", self.disk_bytes);
         run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, "disk"]).arg(&self.disk))
     }
 

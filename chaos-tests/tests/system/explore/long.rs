@@ -1,0 +1,56 @@
+//! Replays the shrunk runs in which `boss-chaos explore` has found faults.
+
+use boss_base::skip;
+use boss_chaos_tests::{
+    explore::{self, Plan, Step},
+    run_dir,
+};
+
+fn replay(name: &str, steps: &str) {
+    if let Some(reason) = explore::unsupported_reason() {
+        return skip::missing(reason);
+    }
+    let steps: Vec<Step> = steps.split(',').map(|step| step.parse().expect("a step")).collect();
+    let report = run_dir::root().join("reports").join(format!("explore-{name}"));
+    let outcome = explore::run(Plan::Replay(&steps), &report).expect("the cluster starts");
+    assert!(outcome.fault.is_none(), "{}# logs: {}", outcome.script(), report.display());
+    assert_eq!(outcome.steps.len(), steps.len(), "a step was skipped:\n{}", outcome.script());
+}
+
+#[test]
+fn a_stopped_pod_has_its_files_on_a_node_where_it_has_not_run() {
+    replay(
+        "imported-files",
+        "create:0:4535,write:0:1,stop:0:0,move:0:0,copy-from-stopped:0:0,snapshot:0:0,move:0:0,start:0:0,\
+         hibernate-to-bucket:0:0,stop:0:0,snapshot:0:1,run-from-snapshot:1:0",
+    );
+}
+
+#[test]
+fn a_node_that_has_rebooted_since_the_backup_joins_the_restored_cluster() {
+    replay("rebooted-node", "create:0:4535,backup:0:0,reboot:0:0,restore-cluster:0:0,create:1:0");
+}
+
+#[test]
+fn a_new_webhook_does_not_keep_a_pod_from_being_restored() {
+    replay(
+        "new-webhook",
+        "create:0:4535,snapshot-with-memory:0:0,add-webhook:0:2,move:0:0,hibernate-to-bucket:0:0,wake:0:0,restore:0:0",
+    );
+}
+
+#[test]
+fn a_sandbox_that_is_newer_than_the_scheduled_backup_is_recovered_from_the_bucket() {
+    replay(
+        "bucket-alone",
+        "create:0:7721,write:0:1,hibernate-to-bucket:0:0,recover-from-bucket:0:0,wake:0:0",
+    );
+}
+
+#[test]
+fn a_schedule_keeps_the_snapshots_of_a_deleted_claim_and_reports_a_quota() {
+    replay(
+        "schedules",
+        "create:0:3,replace-scheduled-claim:0:0,create:0:3,reach-quota:0:0,await-claim-schedule:0:0",
+    );
+}
