@@ -156,7 +156,7 @@ test-long: deps
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 	$(MAKE) explore MINUTES=20
-	$(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --microvms
+	$(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --timeout 180 --microvms
 	$(MAKE) test-dist
 	$(MAKE) test-emulated-host
 
@@ -169,7 +169,7 @@ test-emulated-host: deps
 	chaos-tests/emulated-host/test '$(ON_CGROUP_V2)'
 	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM)'
 	$(CARGO) build --locked --workspace --bins
-	chaos-tests/emulated-host/run $(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --shrink 0 --out /tmp/reports
+	chaos-tests/emulated-host/run $(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
 
 # Test every way to install Boss, outside the checkout; needs root.
 test-dist: test-packages test-cargo

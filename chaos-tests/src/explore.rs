@@ -17,6 +17,7 @@ use boss_verify::shrink::{Budget, minimize};
 use futures_util::FutureExt;
 
 pub use self::{
+    checks::{TIMEOUT_SECONDS_DEFAULT, set_timeout},
     fault::{Fault, Guarantee},
     pairs::Pairs,
     step::Step,

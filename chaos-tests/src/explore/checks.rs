@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -19,10 +20,21 @@ use super::{
 };
 use crate::{proc, wait};
 
-/// How long the cluster has for what it does in the background.
-pub(super) const PATIENCE: Duration = Duration::from_secs(45);
+/// The seconds that the cluster has for what it does in the background.
+static TIMEOUT_SECONDS: AtomicU64 = AtomicU64::new(TIMEOUT_SECONDS_DEFAULT);
+/// The default of [`set_timeout`].
+pub const TIMEOUT_SECONDS_DEFAULT: u64 = 45;
 /// The command that runs the probe.
 pub(super) const PROBE: &str = "python3 -S /probe.py";
+
+/// Sets how long all later runs wait for a condition. Emulation needs more than the default.
+pub fn set_timeout(seconds: u64) {
+    TIMEOUT_SECONDS.store(seconds, Ordering::Relaxed);
+}
+
+pub(super) fn timeout() -> Duration {
+    Duration::from_secs(TIMEOUT_SECONDS.load(Ordering::Relaxed))
+}
 
 /// Checks all pods, and the contents of the running sandboxes that the step may have changed.
 pub(super) async fn after_step(world: &mut World, step: Step) -> Result<(), Fault> {
@@ -54,7 +66,7 @@ pub(super) async fn eventually<T>(
 ) -> Result<T, Fault> {
     let mut last = None;
     let attempt = async || check().await.map_err(|fault| last.insert(fault).to_string());
-    let result = wait::until("the check passes", PATIENCE, attempt).await;
+    let result = wait::until("the check passes", timeout(), attempt).await;
     result.map_err(|timed_out| {
         last.unwrap_or_else(|| {
             Guarantee::DoesWhatItSays.violated("a request does not return", timed_out)

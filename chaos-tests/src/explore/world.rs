@@ -1,8 +1,6 @@
 //! The cluster of one run with its surroundings, and the clients through which operations act on it.
 
-use std::{
-    collections::BTreeMap, fmt::Display, fs, io, path::Path, process::Command, time::Duration,
-};
+use std::{collections::BTreeMap, fmt::Display, fs, io, path::Path, process::Command};
 
 use boss_base::tasks::Tasks;
 use boss_proto::{object::Resource, v1};
@@ -40,8 +38,8 @@ pub(super) const SECRET: &str = "api";
 const DISK_BYTES: u64 = 800 << 20;
 /// The same with microVMs, whose checkpoints include a kernel's memory.
 const MICROVM_DISK_BYTES: u64 = 3 << 30;
-/// How long a command may take before it counts as hanging.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(150);
+/// A command that takes this many times as long as a condition may counts as hanging.
+const COMMAND_TIMEOUT_FACTOR: u32 = 3;
 
 /// A running cluster, and what is expected of it.
 pub(super) struct World {
@@ -249,7 +247,8 @@ impl World {
 
     /// Waits for the last command.
     pub(super) async fn finish(&mut self, command: RunningCommand) -> Result<Output, Fault> {
-        if command.process().wait(COMMAND_TIMEOUT).await.is_err() {
+        if command.process().wait(COMMAND_TIMEOUT_FACTOR * super::checks::timeout()).await.is_err()
+        {
             let line = self.commands.last().cloned().unwrap_or_default();
             let verb: Vec<_> =
                 line.split(' ').filter(|word| !TENANTS.contains(word)).take(3).collect();

@@ -29,6 +29,9 @@ pub(crate) struct Explore {
     /// Maximum number of runs to shrink each new fault, after the exploration
     #[arg(long, default_value_t = 30, value_name = "RUNS")]
     shrink: usize,
+    /// How long to wait for a condition; commands get three times as long
+    #[arg(long, default_value_t = explore::TIMEOUT_SECONDS_DEFAULT, value_name = "SECONDS")]
+    timeout: u64,
     /// Directory for the commands and logs of failed runs, and for the untried pairs
     #[arg(long, default_value = "chaos-reports", value_name = "DIR")]
     out: PathBuf,
@@ -43,6 +46,7 @@ pub(crate) fn run(args: &Explore) -> Result<bool, String> {
     if let Some(reason) = explore::unsupported_reason() {
         return Err(reason);
     }
+    explore::set_timeout(args.timeout);
     let deadline = SystemClock.monotonic() + Duration::from_secs(60 * args.minutes);
     let mut pairs = Pairs::default();
     let mut failures: Vec<(Outcome, PathBuf)> = Vec::new();

@@ -184,7 +184,7 @@ async fn is_named(world: &World, claim: &Key, volume: &str) -> bool {
         let warnings = world.warnings(claim.0, &claim.1).await;
         wait::holds(warnings.iter().any(|event| event.message.contains(volume)), "none does")
     };
-    wait::until("an event names the volume", checks::PATIENCE, check).await.is_ok()
+    wait::until("an event names the volume", checks::timeout(), check).await.is_ok()
 }
 
 /// Checks that no event recommends an older copy of a claim than that on `node`.

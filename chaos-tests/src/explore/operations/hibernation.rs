@@ -3,7 +3,7 @@
 use boss_proto::hibernation;
 use serde_json::json;
 
-use super::{Done, Operation};
+use super::{Done, Operation, limits};
 use crate::explore::{
     checks::{self, target},
     model::{Model, Origin, State, tenant},
@@ -79,7 +79,16 @@ pub(super) async fn wake(world: &mut World, step: Step) -> Done {
         let line = format!("exec {} -- true", target(world, step.slot).await);
         world.attempt(tenant(step.slot), &line, &[]).await?.is_some()
     };
-    if has_woken {
+    // After a failed restore the node tries again, which must succeed once nothing is in its way.
+    let is_retried = !has_woken
+        && world
+            .pod(step.slot)
+            .await
+            .is_some_and(|pod| hibernation::restore_failure(&pod).is_some());
+    if is_retried {
+        limits::lift(world, step).await?;
+    }
+    if has_woken || is_retried {
         set_state(world, step.slot, State::Running);
     }
     Ok(())

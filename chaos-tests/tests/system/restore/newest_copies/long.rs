@@ -50,11 +50,15 @@ async fn a_sandbox_that_was_stored_in_the_bucket_since_the_backup_wakes_with_its
     run(&cluster, "annotate pvc rows boss.dev/erase-on-delete=true").await;
     // The backup needs the namespace's data key.
     run(&cluster, "volume snapshot rows first").await;
-    restore(&mut cluster, async |cluster: &Cluster| {
+    let id = restore(&mut cluster, async |cluster: &Cluster| {
         run(cluster, "exec box -- sh -c :>/data/later").await;
         run(cluster, "suspend --hibernate --bucket box").await;
     })
     .await;
+    bucket.configure(&cluster, "");
+    cluster.stop_server(id).await;
+    cluster.start_server(id);
+    wait_for_output(&cluster, "events", "bossctl cluster snapshot fetch").await;
     wait_for_output(&cluster, "events", "was stored in the bucket after the backup").await;
     wait_for_output(&cluster, "exec box -- busybox ls /data", "later").await;
 }
