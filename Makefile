@@ -48,7 +48,7 @@ Develop
   reference      Generate docs/reference from the code
   console        Build the web console
 Test more (root)
-  test-long      Run the long tests, the emulated host and the package tests
+  test-long      Run the upgrade, long, emulated host and package tests
   upgrade        Upgrade a cluster from the last release, under load
   chaos          Inject faults for MINUTES, and check the histories
   explore        Run random operations on sandboxes for MINUTES, against a model
@@ -126,28 +126,24 @@ test test-long test-emulated-host test-packages: export PATH := $(PATH):$(CARGO_
 # The same generated inputs in every run; `make test PROPTEST_RNG_SEED=$RANDOM` tries others.
 test: export PROPTEST_RNG_SEED ?= 1
 
-UPGRADE := package(boss-chaos-tests) and test(/^upgrade::/)
-
 test-programs: build-deps
-	./.ci/release >/dev/null
 	$(CARGO) test --locked --no-run
 
 # Run all tests that must pass, including the whole-system tests.
 test: deps
 	$(CARGO) build $(WASM)
 	rm -f $(BOSS_SKIPPED)
-	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked \
-	    --ignore-default-filter -E 'default() or ($(UPGRADE))'
+	$(CARGO) nextest run --locked
 	$(CARGO) test --locked --doc
 	@test ! -s $(BOSS_SKIPPED) || { echo "Skipped on this machine, though counted as passed above:"; sort -u $(BOSS_SKIPPED); }
 
 # Upgrade a cluster of the last release to this build, under load.
 upgrade: deps
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked \
-	    --ignore-default-filter -E '$(UPGRADE)'
+	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
 
-# Run the long matrices, and compare the REST API with a real kube-apiserver; needs root.
-test-long: deps
+# Run the upgrade and the long matrices, and compare the REST API with a real kube-apiserver; needs root.
+test-long: deps upgrade
 	./.ci/kubernetes
 	./.ci/kubernetes-programs
 	./.ci/harnesses
