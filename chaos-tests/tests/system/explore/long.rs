@@ -32,6 +32,16 @@ fn a_node_that_has_rebooted_since_the_backup_joins_the_restored_cluster() {
 }
 
 #[test]
+fn a_node_that_was_deleted_since_the_backup_joins_the_restored_cluster() {
+    replay("deleted-node", "create:0:4535,backup:0:0,lose-node:0:2593,restore-cluster:0:0");
+}
+
+#[test]
+fn a_wake_waits_for_a_claim_that_awaits_recovery() {
+    replay("held-claim", "create:0:7721,hibernate:0:0,backup:0:0,restore-cluster:0:0,wake:0:0");
+}
+
+#[test]
 fn a_new_webhook_does_not_keep_a_pod_from_being_restored() {
     replay(
         "new-webhook",

@@ -44,8 +44,9 @@ pub fn evaluate(node: &v1::Node, identity: &AgentIdentity, held_claim: Option<u6
     }
 }
 
-/// Like [`evaluate`], if the cluster was restored since this process made its claim. The backup then
-/// has an earlier claim, which may be from another boot or disk.
+/// Like [`evaluate`], if the cluster was restored since this process made its claim. The backup's
+/// claim may be from another boot, another disk or a deleted Node, so its number means nothing. If
+/// a second agent does run, the new claim ends it.
 #[must_use]
 pub fn evaluate_after_restore(
     node: &v1::Node,
@@ -53,10 +54,12 @@ pub fn evaluate_after_restore(
     held_claim: u64,
 ) -> ClaimStatus {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-    if info.is_some_and(|info| info.claim < held_claim) {
-        return ClaimStatus::Free(held_claim);
+    match evaluate(node, identity, Some(held_claim)) {
+        ClaimStatus::Taken(_) => {
+            ClaimStatus::Free(info.map_or(0, |info| info.claim).saturating_add(1))
+        }
+        status => status,
     }
-    evaluate(node, identity, Some(held_claim))
 }
 
 /// Whether the node's last agent used this state directory in this boot of the machine. If so, no
@@ -156,12 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_outranks_the_earlier_ones_of_a_restored_backup() {
+    fn a_claim_replaces_any_other_in_a_restored_backup() {
         let after_restore = |agent, held| evaluate_after_restore(&claimed("True"), &agent, held);
         assert_eq!(after_restore(identity("s", "rebooted"), 4), ClaimStatus::Free(4));
-        assert_eq!(after_restore(identity("new-disk", "rebooted"), 9), ClaimStatus::Free(9));
+        assert_eq!(after_restore(identity("new-disk", "rebooted"), 1), ClaimStatus::Free(4));
         assert_eq!(after_restore(identity("s", "b"), 3), ClaimStatus::Held);
-        assert_eq!(after_restore(identity("copy", "b"), 2), taken());
     }
 
     #[test]

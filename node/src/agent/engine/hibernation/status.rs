@@ -12,6 +12,7 @@ use crate::agent::{
     engine::{lifecycle::Phase, order::Role, pod::Pod},
     providers::STARTING,
     status::timestamp,
+    volumes::claims::AWAITS_RECOVERY,
 };
 
 const HIBERNATED: &str = "the pod's memory is on disk: any use wakes it";
@@ -63,8 +64,8 @@ impl Pod {
         let restore_failure = waiting
             .filter(|_| stage == Stage::Hibernated && phase != Phase::Halted)
             .map(|wait| &wait.message)
-            // After a reboot, the caller waits for the provider.
-            .filter(|message| !message.ends_with(STARTING));
+            // The caller waits for the provider after a reboot, and for its claims after a restore.
+            .filter(|message| !message.ends_with(STARTING) && !message.ends_with(AWAITS_RECOVERY));
         let restore_failure = restore_failure.or(state.restore_failure.as_ref());
         match stage {
             Stage::Hibernated => show_hibernated(self, status),
