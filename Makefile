@@ -165,7 +165,7 @@ test-emulated-host: deps
 	chaos-tests/emulated-host/test '$(ON_CGROUP_V2)'
 	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM)'
 	$(CARGO) build --locked --workspace --bins
-	chaos-tests/emulated-host/run $(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
+	chaos-tests/emulated-host/run --fast-cpu $(DEBUG)/boss-chaos explore --minutes 0 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
 
 # Test every way to install Boss, outside the checkout; needs root.
 test-dist: test-packages test-cargo

@@ -20,6 +20,9 @@ use crate::{
     run_dir, wait,
 };
 
+/// Larger disks are image files. They are those for microVMs, whose checkpoints on a tmpfs would count
+/// toward QEMU's memory limit.
+const TMPFS_BYTES_MAX: u64 = 1 << 30;
 /// The file that stands for other programs' data on a disk.
 const FILLER: &str = "other-data";
 
@@ -127,6 +130,13 @@ impl Host {
     }
 
     fn mount_disk(&self) -> io::Result<()> {
+        if self.disk_bytes > TMPFS_BYTES_MAX {
+            let script =
+                "rm -f \"$0.img\"; mkfs.ext4 -q -m 0 -O ^has_journal \"$0.img\" \"$1\"k >/dev/null
+                mount -o loop \"$0.img\" \"$0\"; rmdir \"$0/lost+found\"; chmod 700 \"$0\"";
+            let kib = (self.disk_bytes >> 10).to_string();
+            return run(Command::new("sh").args(["-ec", script]).arg(&self.disk).arg(kib));
+        }
         let options = format!("size={},mode=700", self.disk_bytes);
         run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, "disk"]).arg(&self.disk))
     }
