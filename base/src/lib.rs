@@ -26,6 +26,7 @@ pub mod pki;
 pub mod proc_stat;
 pub mod process_tree;
 pub mod public_key;
+pub mod retry;
 pub mod sealing;
 pub mod shares;
 pub mod signals;

@@ -12,6 +12,7 @@ mod pem_sources;
 pub mod renewal;
 mod system;
 pub mod testing;
+mod trust;
 mod write_coalescing;
 
 pub use connection_limits::{ConnectionCounts, ConnectionLimit, Slot, Slots};
@@ -26,6 +27,7 @@ pub(crate) use peer::hex;
 pub use peer::{BadCertificate, PeerCertificate};
 pub use pem_sources::{PemSource, PemSources};
 pub use system::system_ca_bundle;
+pub use trust::Trust;
 
 use std::sync::Arc;
 

@@ -180,6 +180,8 @@ pub enum Command {
     Top(Top),
     /// Show the CPU time, memory and storage that namespaces have consumed
     Usage(usage::Usage),
+    /// Show what takes disk space on nodes, and how to free it
+    Df(usage::Df),
     /// Alias for `top pods`
     #[command(hide = true)]
     Stats(TopPods),
@@ -382,6 +384,7 @@ impl Command {
                 | Self::Ps(_)
                 | Self::Top(_)
                 | Self::Usage(_)
+                | Self::Df(_)
                 | Self::Stats(_)
                 | Self::Inspect(_)
                 | Self::Events(_)

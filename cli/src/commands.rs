@@ -28,6 +28,7 @@ mod create_workload;
 mod delete;
 mod describe;
 mod dev;
+mod df;
 mod diff;
 mod doctor;
 mod drain;
@@ -162,6 +163,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Attach(args) => attach::run(args, &Session::open(global)?).await,
         Command::Kill(args) => kill::run(&args, &Session::open(global)?).await,
         Command::Top(args) => top::run(&args, &Session::open(global)?).await,
+        Command::Df(args) => df::run(&args, global, &Session::open(global)?).await,
         Command::Usage(args) => usage::run(&args, &Session::open(global)?).await,
         Command::Stats(args) => top::pods(&args, &Session::open(global)?).await,
         Command::Ps(args) => ps::run(&args, &Session::open(global)?).await,

@@ -58,6 +58,15 @@ impl Client {
         self.unary(request, send).await
     }
 
+    /// Lists the images that pods need although no container holds them. For agents.
+    #[doc(hidden)]
+    pub async fn image_uses(&self) -> Result<Vec<v1::ImageUse>, Error> {
+        let send = |channel, request| async move {
+            BlobsClient::new(channel).list_image_uses(request).await
+        };
+        Ok(self.unary(v1::ListImageUsesRequest {}, send).await?.items)
+    }
+
     /// Returns which of these snapshots the node no longer needs to store. For agents.
     #[doc(hidden)]
     pub async fn review_snapshots(&self, uids: Vec<String>) -> Result<v1::SnapshotReview, Error> {

@@ -53,8 +53,21 @@ spec:
     pods: 10
     limits.cpu: 4
     limits.memory: 8Gi
-    requests.storage: 20Gi
     services.nodeports: 2
+---
+apiVersion: boss.dev/v1
+kind: ResourceQuota
+metadata:
+  name: storage
+  namespace: tenant
+spec:
+  hard:
+    limits.disk: 20Gi
+    requests.storage: 20Gi
+    snapshots.storage: 20Gi
+    checkpoints.storage: 16Gi
+    buildcache.storage: 10Gi
+    cachemounts.storage: 5Gi
 ---
 apiVersion: boss.dev/v1
 kind: LimitRange

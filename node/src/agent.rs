@@ -13,6 +13,7 @@ mod metrics;
 pub(crate) mod network;
 mod objects;
 mod pod_state;
+mod pod_storage;
 mod probes;
 pub mod providers;
 pub mod registration;
@@ -49,6 +50,7 @@ use crate::{
     accounting::{self, Accounting},
     artifacts::{self, Images},
     config::Config,
+    disk::Ledger,
     host,
     network::Networks,
     pressure::{self, Pressures},
@@ -171,7 +173,8 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     let address =
         registration::node_address::follow(start.config.network.node_ip, &client, &tasks).await;
     let settings = sandbox_settings(&start)?;
-    let images = open_images(&start, &tasks).await?;
+    let ledger = &settings.ledger;
+    let images = open_images(&start, ledger, &tasks).await?;
     images.preload().await;
     let networks = open_networks(&start, &tasks).await?;
     let cgroup_limits = settings.cgroups.capacity();
@@ -202,7 +205,8 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         tasks: tasks.clone(),
     });
     let host_ip = address.borrow().as_ref().map(ToString::to_string).unwrap_or_default();
-    let volumes = Volumes::new(start.config.state_dir.join(VOLUMES_DIR), start.state.id());
+    let volumes =
+        Volumes::new(start.config.state_dir.join(VOLUMES_DIR), start.state.id(), ledger.clone());
     let capacity = host::capacity(&start.config.state_dir, &cgroup_limits);
     let allocatable =
         Amounts::try_from(&host::allocatable(&capacity, &settings.cgroups)).unwrap_or_default();
@@ -219,6 +223,7 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         clock: Arc::clone(&start.clock),
         tasks: tasks.clone(),
     });
+    pod_volumes.claims().events.get_or_init(|| events.clone());
     pod_volumes.claims().start();
     let sizes = ClaimSizeMonitor {
         client: client.clone(),
@@ -261,8 +266,18 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         tasks: tasks.clone(),
     });
     engine.adopt(&existing_sandboxes).await.map_err(Error::Adopt)?;
-    images.start_gc();
+    // The caches come first: their files count for them, and not for the pods that link to them.
+    images.start_gc(Some(client.clone()));
     builds.start_gc();
+    ledger.add_store(runtime::converted::ConvertedImages(start.config.state_dir.clone()));
+    ledger.add_store(engine.claims().clone());
+    ledger.add_store(engine.claims().snapshots.clone());
+    ledger.add_store(pod_storage::PodStorage {
+        index: index.clone(),
+        volumes: volumes.clone(),
+        sandboxes: start.sandboxes.clone(),
+        clock: Arc::clone(&start.clock),
+    });
     fetcher.start_reviews(&tasks);
     DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;
@@ -383,6 +398,7 @@ fn sandbox_settings(start: &Startup) -> Result<monitored::Settings, Error> {
         log: LogLimits::default(),
         tasks_max: start.config.process.tasks_max,
         ended_logs: EndedLogs::with_limit(start.config.process.ended_logs_bytes_max),
+        ledger: Ledger::default(),
         usage_dir: Some(accounting::removed_dir(&start.config.state_dir)),
         clock: Arc::clone(&start.clock),
     })
@@ -404,12 +420,13 @@ fn open_runtimes(
 
 /// Opens the image store on a blocking thread, because opening removes a previous agent's
 /// incomplete work.
-async fn open_images(start: &Startup, tasks: &Tasks) -> Result<Images, Error> {
+async fn open_images(start: &Startup, ledger: &Ledger, tasks: &Tasks) -> Result<Images, Error> {
     let settings = artifacts::Settings {
         dir: start.config.state_dir.join(IMAGES_DIR),
         options: start.config.images.clone(),
         tasks: tasks.clone(),
         clock: Arc::clone(&start.clock),
+        ledger: ledger.clone(),
     };
     let opened = tokio::task::spawn_blocking(move || Images::open(settings)).await;
     opened.expect("opening does not panic").map_err(Error::Images)

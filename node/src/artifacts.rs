@@ -12,10 +12,12 @@ mod error;
 mod guarded;
 mod import;
 mod index;
+mod inventory;
 mod layers;
 mod layout;
 mod oci_config;
 mod orphans;
+mod pinned;
 mod platform;
 pub mod preload;
 mod progress;
@@ -35,7 +37,7 @@ use std::{
     fmt,
     ops::Deref,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
 };
 
 use boss_base::{
@@ -62,6 +64,7 @@ pub use self::{
 pub(crate) use self::{
     capture::Origin,
     digest::compute as snapshot_digest,
+    inventory::REVIEW_UIDS_MAX,
     transfer::{Incoming, Peers, check_architecture, host_architecture},
 };
 use self::{
@@ -72,6 +75,7 @@ use self::{
     registry::Clients,
     uses::{UseGuard, Uses},
 };
+use crate::disk::Ledger;
 
 /// A subscriber that lags further behind garbage collection misses the oldest removals.
 const UNREPORTED_REMOVALS_MAX: usize = 256;
@@ -141,6 +145,8 @@ pub struct Settings {
     pub tasks: Tasks,
     /// Provides the times of last use.
     pub clock: Arc<dyn Clock>,
+    /// Grants disk space, and removes unused images when that is short.
+    pub ledger: Ledger,
 }
 
 /// The image store. Clones share the state.
@@ -160,6 +166,12 @@ struct Store {
     transfers: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     changed: watch::Sender<()>,
     collected: broadcast::Sender<Removed>,
+    /// Asks the servers what is still needed. Set once all adopted sandboxes hold their images.
+    client: OnceLock<boss_client::Client>,
+    /// The size of the cache mounts, by namespace.
+    cache_mounts: Mutex<BTreeMap<String, u64>>,
+    /// The number of the servers' build requests in progress, and when the last one ended.
+    build_calls: Mutex<(usize, u64)>,
 }
 
 /// A guard that keeps an image from being removed. Hold one for each container until it is deleted.
@@ -190,7 +202,7 @@ impl Images {
         let uses = Uses::default();
         // Check the format first, so that a newer agent's store is left untouched.
         let mut index = Index::open(dir)?;
-        let layers = Layers::open(dir, settings.options.unpacked_bytes_max, uses.clone())?;
+        let layers = Layers::open(&settings, uses.clone())?;
         index.retain(|record| record.layers.iter().all(|layer| layers.size_bytes(layer).is_some()));
         let Settings { options, clock, tasks, .. } = &settings;
         let clients = Clients::new(&options.registries, &Arc::new(proxies), clock, tasks)?;
@@ -207,6 +219,9 @@ impl Images {
             transfers: Mutex::default(),
             changed: watch::Sender::default(),
             collected: broadcast::Sender::new(UNREPORTED_REMOVALS_MAX),
+            client: OnceLock::new(),
+            cache_mounts: Mutex::default(),
+            build_calls: Mutex::default(),
         })))
     }
 
@@ -414,6 +429,10 @@ impl Images {
 
     fn uses(&self) -> &Uses {
         &self.0.uses
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.0.settings.ledger
     }
 
     fn settings(&self) -> &Settings {

@@ -11,6 +11,7 @@ pub mod agent;
 mod accounting;
 pub mod artifacts;
 pub mod devices;
+pub mod disk;
 pub mod network;
 pub mod volumes;
 

@@ -14,6 +14,8 @@ const DISK_BYTES_THRESHOLD_MAX: u64 = 1 << 30;
 const INODES_THRESHOLD_MAX: u64 = 20_000;
 const MEMORY_BYTES_THRESHOLD_MAX: u64 = 100 << 20;
 const PROCESS_IDS_THRESHOLD_MAX: u64 = 1_000;
+const MARGIN_BYTES_MAX: u64 = 16 << 20;
+const MARGIN_INODES_MAX: u64 = 2_048;
 
 /// The current pressure conditions, each with its message.
 pub type Pressures = BTreeMap<Pressure, String>;
@@ -96,16 +98,17 @@ pub fn disk_threshold(state_dir: &Path) -> u64 {
     disk(state_dir).map_or(0, |(space, _)| space.threshold())
 }
 
-/// Whether the disk of `state_dir` would be under pressure after using these bytes and inodes.
+/// The space that must be freed on the disk of `dir` before Boss may write `bytes`; at least 1 if
+/// inodes are short. Boss stays a margin above the thresholds, because its writers check only at
+/// intervals.
 #[must_use]
-pub fn would_be_short_of_disk(state_dir: &Path, bytes: u64, inodes: u64) -> bool {
-    let is_short_without = |current: Availability, taken: u64| {
-        // Cap the amount at the threshold, or a very small disk would always count as full.
-        let free = current.free.saturating_sub(taken.min(current.threshold()));
-        Availability { free, ..current }.is_short(false)
+pub fn lacking_bytes(dir: &Path, bytes: u64) -> u64 {
+    let lacking = |current: Availability, margin_max: u64, taken: u64| {
+        let floor = current.threshold() + (current.threshold() / 4).min(margin_max);
+        floor.saturating_add(taken).saturating_sub(current.free)
     };
-    disk(state_dir).is_some_and(|(space, files)| {
-        is_short_without(space, bytes) || is_short_without(files, inodes)
+    disk(dir).map_or(0, |(space, inodes)| {
+        lacking(space, MARGIN_BYTES_MAX, bytes).max(lacking(inodes, MARGIN_INODES_MAX, 0).min(1))
     })
 }
 

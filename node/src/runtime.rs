@@ -3,6 +3,7 @@
 //! providers.
 
 pub(crate) mod container;
+pub(crate) mod converted;
 pub mod disabled;
 pub mod external;
 pub mod fake;
@@ -293,6 +294,11 @@ pub trait Runtime: SandboxStore {
         Vec::new()
     }
 
+    /// Estimates the memory that a checkpoint of the sandbox would save. See [`checkpoint_size`].
+    fn checkpoint_bytes(&self, _id: &SandboxId) -> u64 {
+        0
+    }
+
     /// Moves the directories that were exported for a container from `from` into a sandbox that never
     /// runs. The container's next sandbox takes them over. [`SandboxId::CREATED`] gets those of the
     /// default container and the checkpoint, and must be imported last.
@@ -308,4 +314,13 @@ pub trait Runtime: SandboxStore {
 
     /// Returns the interface to the inside of a sandbox: exec, attach, ports, files and usage.
     fn guest(&self, id: &SandboxId) -> Arc<dyn Guest>;
+}
+
+/// Estimates the size of the sandboxes' checkpoint: their memory, and their deleted open files.
+pub(crate) async fn checkpoint_size(runtime: &dyn Runtime, ids: &[SandboxId]) -> u64 {
+    let memory: u64 = ids.iter().map(|id| runtime.checkpoint_bytes(id)).sum();
+    let processes: Vec<u32> = ids.iter().flat_map(|id| runtime.checkpoint_processes(id)).collect();
+    let disk = runtime.description().root.clone().unwrap_or_default();
+    let measure = move || crate::disk::unlinked::bytes(processes, &disk);
+    memory + tokio::task::spawn_blocking(measure).await.unwrap_or(0)
 }

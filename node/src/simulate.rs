@@ -248,6 +248,7 @@ async fn open_images(args: &Args, clock: &Arc<dyn Clock>, tasks: &Tasks) -> Resu
         options: artifacts::Options::default(),
         tasks: tasks.clone(),
         clock: clock.clone(),
+        ledger: crate::disk::Ledger::default(),
     };
     let opened = tokio::task::spawn_blocking(move || Images::open(settings)).await;
     opened.expect("the task that opens the image store panicked").map_err(Error::Images)

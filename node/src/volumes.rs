@@ -35,6 +35,7 @@ pub use usage::SizeLimitExceeded;
 pub(crate) use image::ImageVolume;
 pub(crate) use removal::{make_accessible, remove_contents};
 
+use crate::disk::Ledger;
 use memory::Memory;
 use pod_records::PodRecords;
 use snapshots::SnapshotStore;
@@ -48,6 +49,10 @@ const POD_RECORDS: &str = "pod-records";
 /// The directory of the claims that are moving here. It is among the claims, which may have a file
 /// system of their own.
 const CLAIM_STAGING: &str = "staging.d";
+
+/// Precedes the name of a volume in memory whose files came with a stopped pod. They wait among the
+/// pod's volumes on disk until it starts. No volume or container has an underscore in its name.
+pub(crate) const MOVED_MEMORY_PREFIX: &str = "memory_";
 
 /// The content of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,10 +145,13 @@ impl Volumes {
     /// Keeps volumes below `disk`, and in-memory volumes in directories named after the agent's
     /// unique `id`. Claims are stored in a directory next to `disk`.
     #[must_use]
-    pub fn new(disk: PathBuf, id: &str) -> Self {
+    pub fn new(disk: PathBuf, id: &str, ledger: Ledger) -> Self {
         let claims = ClaimStore::new(disk.with_file_name(CLAIMS));
-        let snapshots =
-            SnapshotStore::new(disk.with_file_name(SNAPSHOTS), claims.root().join(CLAIM_STAGING));
+        let snapshots = SnapshotStore::new(
+            disk.with_file_name(SNAPSHOTS),
+            claims.root().join(CLAIM_STAGING),
+            ledger,
+        );
         Self(Arc::new(VolumeRoots {
             pod_records: PodRecords::new(disk.with_file_name(POD_RECORDS)),
             disk,
@@ -195,6 +203,14 @@ impl Volumes {
             Content::Empty { medium, bytes_max, options } => {
                 let dir = self.prepare_path(pod, name, *medium)?;
                 empty::create(&dir, *medium, *bytes_max, options)?;
+                let moved = self.pod_directory(pod).join(format!("{MOVED_MEMORY_PREFIX}{name}"));
+                if *medium == Medium::Memory && moved.is_dir() {
+                    removal::remove_contents(&dir)?;
+                    boss_sandbox::container::copy_contents(&moved, &dir)?;
+                    let copied = moved.with_extension("copied");
+                    std::fs::rename(moved, &copied)?;
+                    removal::remove(&copied)?;
+                }
                 if let Some(group) = group {
                     empty::apply_fs_group(&dir, group).map_err(fs_group_error)?;
                 }
@@ -244,6 +260,28 @@ impl Volumes {
     /// Releases the claims of a pod that no longer runs. Blocks.
     pub(crate) fn release_claims(&self, pod: &Uid) -> io::Result<()> {
         claimed::release(self.0.claims.root(), |other| other != pod)
+    }
+
+    /// The directory that holds the volumes, the claims and the snapshots.
+    pub(crate) fn state_dir(&self) -> &Path {
+        self.0.disk.parent().unwrap_or(&self.0.disk)
+    }
+
+    /// The directory of a pod's volumes on disk.
+    pub(crate) fn pod_directory(&self, pod: &Uid) -> PathBuf {
+        self.0.disk.join(pod.as_str())
+    }
+
+    /// The pod's emptyDir volumes in memory, each with its name in a move. Blocks.
+    pub(crate) fn memory_roots(&self, pod: &Uid) -> Vec<(String, PathBuf)> {
+        let of_pod = |root: PathBuf| {
+            let dir = root.join(pod.as_str());
+            let names = removal::entries(&dir).unwrap_or_default().into_iter();
+            names.map(move |name| (format!("{MOVED_MEMORY_PREFIX}{name}"), dir.join(name)))
+        };
+        let volumes = self.0.memory.existing_dirs().flat_map(of_pod);
+        // Secrets and tokens are plain directories.
+        volumes.filter(|(_, dir)| empty::is_mounted(dir).unwrap_or(false)).collect()
     }
 
     /// The records of pods that a backup may not know.

@@ -26,9 +26,14 @@ pub fn hour_start(unix_seconds: u64) -> u64 {
 
 /// Adds `amounts` to `total`, saturating.
 pub fn add(total: &mut v1::UsageAmounts, amounts: v1::UsageAmounts) {
-    let v1::UsageAmounts { starts, cpu_micros, memory_kib_seconds, storage_kib_seconds } = amounts;
-    total.starts = total.starts.saturating_add(starts);
-    total.cpu_micros = total.cpu_micros.saturating_add(cpu_micros);
-    total.memory_kib_seconds = total.memory_kib_seconds.saturating_add(memory_kib_seconds);
-    total.storage_kib_seconds = total.storage_kib_seconds.saturating_add(storage_kib_seconds);
+    for (sum, amount) in [
+        (&mut total.starts, amounts.starts),
+        (&mut total.cpu_micros, amounts.cpu_micros),
+        (&mut total.memory_kib_seconds, amounts.memory_kib_seconds),
+        (&mut total.storage_kib_seconds, amounts.storage_kib_seconds),
+        (&mut total.checkpoint_kib_seconds, amounts.checkpoint_kib_seconds),
+        (&mut total.cache_mount_kib_seconds, amounts.cache_mount_kib_seconds),
+    ] {
+        *sum = sum.saturating_add(amount);
+    }
 }

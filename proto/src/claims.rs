@@ -21,7 +21,7 @@ pub const RETAIN: &str = "Retain";
 /// Requests a move to the named node, or to any other if it is empty. No new pod gets the claim
 /// meanwhile. The servers remove it when the move has ended.
 pub const MOVE_TO: &str = "boss.dev/move-to";
-/// Why the last move that [`MOVE_TO`] requested has failed.
+/// The message of a failed `status.lastMove`, for clients of 0.4.0.
 pub const MOVE_ERROR: &str = "boss.dev/move-error";
 
 words! {

@@ -2,19 +2,17 @@
 //! status. Pure. The state machine uses these functions, so released behaviour may change only with
 //! a new apply version.
 
+pub mod legacy;
+
+use std::borrow::Cow;
+
 use crate::{
     features::Feature,
     intent::{PodPhase, RunState, SandboxState, words},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
-    v1::{Container, Pod, PodMove, PodSpec, Resources},
+    v1::{Container, Pod, PodHibernationStatus, PodMove, PodSpec, Resources},
 };
 
-/// The annotation in which apply records the last change of `spec.runState` to or from Hibernated,
-/// as `GENERATION/PREVIOUS_STATE`. A status of an earlier generation says nothing about the
-/// checkpoint.
-pub const TRANSITION: &str = "boss.dev/hibernation-transition";
-/// The annotation that explains why the pod was not hibernated, or not stored in the bucket.
-pub const FAILURE: &str = "boss.dev/hibernation-failure";
 /// The annotation that requests a move, as `ID` or `ID/NODE`. The leader removes it when it starts
 /// the move.
 pub const MOVE_REQUEST: &str = "boss.dev/move";
@@ -153,11 +151,37 @@ pub fn has_state(pod: &Pod, state: SandboxState) -> bool {
     pod.status.as_ref().is_some_and(|status| status.sandbox_state == state.as_str())
 }
 
+/// Returns the progress of the pod's hibernation.
+#[must_use]
+pub fn progress(pod: &Pod) -> Cow<'_, PodHibernationStatus> {
+    match pod.status.as_ref().and_then(|status| status.hibernation.as_ref()) {
+        Some(progress) => Cow::Borrowed(progress),
+        None => Cow::Owned(legacy::read(pod)),
+    }
+}
+
+/// Changes the progress in a pod that the leader is about to write.
+pub fn update_progress(pod: &mut Pod, change: impl FnOnce(&mut PodHibernationStatus)) {
+    let mut changed = progress(pod).into_owned();
+    change(&mut changed);
+    if changed != *progress(pod) {
+        legacy::write_all(pod, &changed);
+        pod.status.get_or_insert_default().hibernation = Some(changed);
+    }
+}
+
+/// Returns why the pod was not hibernated, or not stored in the bucket.
+#[must_use]
+pub fn failure(pod: &Pod) -> Option<String> {
+    Some(progress(pod).failure.clone()).filter(|failure| !failure.is_empty())
+}
+
 /// Returns the generation of the last change to or from Hibernated, and the run state before it.
 #[must_use]
 pub fn transition(pod: &Pod) -> Option<(u32, RunState)> {
-    let (generation, before) = annotation(pod, TRANSITION)?.split_once('/')?;
-    Some((generation.parse().ok()?, before.parse().ok()?))
+    let progress = progress(pod);
+    let generation = Some(progress.generation).filter(|generation| *generation > 0)?;
+    Some((generation, progress.previous_run_state.parse().ok()?))
 }
 
 /// Returns an annotation of the pod.
@@ -304,7 +328,7 @@ pub fn restored_from(pod: &Pod) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{legacy::TRANSITION, *};
     use crate::{manifest, object::Resource};
 
     fn pod(state: &str, status: &str) -> Pod {

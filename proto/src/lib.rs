@@ -12,6 +12,7 @@ pub mod commands;
 pub mod credentials;
 pub mod custom;
 pub mod defaults;
+pub mod disk;
 pub mod disk_speed;
 pub mod egress;
 pub mod features;

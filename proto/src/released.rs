@@ -21,7 +21,7 @@ use self::words::ReleasedValues;
 use crate::v1::Object;
 
 /// The apply versions before the newest, each with the list of fields that its servers know.
-const RELEASED: [(u32, &str); 8] = [
+const RELEASED: [(u32, &str); 9] = [
     (5, include_str!("released/5.txt")),
     (6, include_str!("released/6.txt")),
     (7, include_str!("released/7.txt")),
@@ -30,9 +30,10 @@ const RELEASED: [(u32, &str); 8] = [
     (10, include_str!("released/10.txt")),
     (11, include_str!("released/11.txt")),
     (12, include_str!("released/12.txt")),
+    (13, include_str!("released/13.txt")),
 ];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 13;
+pub const NEWEST: u32 = 14;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

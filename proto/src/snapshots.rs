@@ -19,8 +19,8 @@ pub const FORKED_FROM: &str = "boss.dev/forked-from";
 /// The label on a fork of a pod that belongs to a workload. The fork has the labels of the source
 /// pod, so that the same policies apply, but no workload adopts it and no Service selects it.
 pub const DETACHED: &str = "boss.dev/detached";
-/// The annotation that marks a pending reset as a restore. Its value is the pod's UID. It can only
-/// be set by the write that requests the reset.
+/// The annotation that makes a reset a restore. Its value is the pod's UID. Only the write that
+/// requests the reset can set it. It stays for clients of 0.4.0, which lack `status.restoring`.
 pub const RESTORING: &str = "boss.dev/restoring";
 /// The maximum number of forks that one request creates.
 pub const FORKS_MAX: usize = 1_000;
@@ -89,7 +89,8 @@ pub fn used_by(spec: &PodSpec) -> impl Iterator<Item = &str> {
 pub fn is_restoring(pod: &Pod) -> bool {
     pod.metadata.as_ref().is_some_and(|metadata| {
         metadata.deletion_timestamp.is_none()
-            && metadata.annotations.get(RESTORING) == Some(&metadata.uid)
+            && (pod.status.as_ref().is_some_and(|status| status.restoring)
+                || metadata.annotations.get(RESTORING) == Some(&metadata.uid))
     })
 }
 
@@ -99,11 +100,15 @@ pub fn blob_bytes(blob: &StoredBlob) -> u64 {
     blob.size.parse::<Bytes>().unwrap_or_default().0
 }
 
-/// The bytes that count against quotas: everything except the base image.
+/// The blobs that count against quotas: everything except the base image.
+pub fn own_blobs(content: &ImageContent) -> impl Iterator<Item = &StoredBlob> {
+    content.layers.iter().chain(&content.files).filter(|blob| !blob.base)
+}
+
+/// The size of those blobs.
 #[must_use]
 pub fn own_bytes(content: &ImageContent) -> u64 {
-    let own_blobs = content.layers.iter().chain(&content.files).filter(|blob| !blob.base);
-    own_blobs.map(blob_bytes).fold(0, u64::saturating_add)
+    own_blobs(content).map(blob_bytes).fold(0, u64::saturating_add)
 }
 
 /// Explains why no pod can start from the snapshot, or returns `None` if the snapshot is usable.

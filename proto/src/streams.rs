@@ -81,17 +81,6 @@ impl Purpose for Archive {
     type FromNode = v1::FileResponse;
 }
 
-/// The predecessor of [`Archive`], for servers and agents of 0.3.0.
-#[derive(Debug)]
-pub struct Copy;
-
-impl Purpose for Copy {
-    const NAME: &'static str = "copy";
-    type Request = v1::CopyStart;
-    type ToNode = v1::CopyRequest;
-    type FromNode = v1::CopyResponse;
-}
-
 /// An HTTP/2 connection from a server to the node, whose streams are all other calls. The
 /// messages carry the raw bytes of the connection.
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! Usage accounting on the servers: how totals are stored in UsageRecords, updated and reported.
 //! Pure: no I/O and no clock. All times are Unix seconds.
 
+pub(crate) mod disks;
 pub(crate) mod report;
 mod storage;
 #[cfg(test)]

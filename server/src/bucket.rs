@@ -28,6 +28,8 @@ use crate::{admission::SYSTEM_NAMESPACE, error::Error, metric_definitions, seali
 pub(crate) const DATA_KEY: &str = "key";
 /// The interval between checks of a working bucket.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// Each write to a versioned bucket leaves a version, so only one in this many checks writes to it.
+const CHECKS_PER_VERSIONED_WRITE: u32 = 360;
 /// The interval between checks of a failing bucket.
 const PROBE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -112,8 +114,20 @@ impl Storage {
         let storage = self.clone();
         let token = tasks.token();
         let probe = async move {
+            let mut checks_until_write = 0;
             loop {
-                let problem = bucket.probe(id.0).await.err().map(|error| error.to_string());
+                let mut result = Ok(());
+                if checks_until_write == 0 {
+                    result = bucket.probe_write(id.0).await.map(|is_versioned| {
+                        checks_until_write =
+                            if is_versioned { CHECKS_PER_VERSIONED_WRITE } else { 1 };
+                    });
+                }
+                if result.is_ok() {
+                    result = bucket.probe_read(id.0).await;
+                }
+                checks_until_write = if result.is_ok() { checks_until_write - 1 } else { 0 };
+                let problem = result.err().map(|error| error.to_string());
                 let is_failing = problem.is_some();
                 metrics::gauge!(metric_definitions::BUCKET_FAILING).set(u8::from(is_failing));
                 let previous =

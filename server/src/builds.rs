@@ -48,19 +48,18 @@ pub(crate) fn is_built(snapshot: &PodSnapshot) -> bool {
 pub(crate) fn is_image(view: &View, key: &Key) -> bool {
     let snapshot = view.get(key).and_then(|record| PodSnapshot::from_object(&record.object));
     snapshot.is_some_and(|snapshot| {
-        is_built(snapshot) || retained_snapshots(view, &key.namespace).contains(&key.name.as_str())
+        let mut tags = view.list(Kind::ImageTag, Some(&key.namespace));
+        is_built(snapshot) || tags.any(|tag| tagged_snapshot(tag) == Some(&key.name))
     })
 }
 
-/// Returns the snapshots that must not expire: tagged ones, and the results of Builds without tags.
-pub(crate) fn retained_snapshots<'v>(view: &'v View, namespace: &str) -> Vec<&'v str> {
-    let tagged = view.list(Kind::ImageTag, Some(namespace)).filter_map(|tag| tagged_snapshot(tag));
-    let untagged = view.list(Kind::Build, Some(namespace)).filter_map(|record| {
+/// Returns the snapshot that a tag, or a Build without tags, keeps from expiring.
+pub(crate) fn retained_snapshot(record: &Record) -> Option<&str> {
+    tagged_snapshot(record).or_else(|| {
         let build = Build::from_object(&record.object)?;
         let name = build.status.as_ref()?.snapshot_name.as_str();
         build.spec.as_ref()?.tags.is_empty().then_some(name)
-    });
-    tagged.chain(untagged).collect()
+    })
 }
 
 /// Returns the spec of a BuildCacheEntry.

@@ -8,6 +8,7 @@ mod conditions;
 mod data_keys;
 mod driver;
 mod events;
+mod failures;
 mod leader;
 mod maintenance;
 mod node_changes;
@@ -34,6 +35,7 @@ use self::{
     backpressure::Backpressure,
     driver::Controller,
     events::{EventWriter, Recorder},
+    failures::{FailureConditions, Failures},
     leader::Leader,
 };
 use crate::{
@@ -64,7 +66,6 @@ use crate::{
             lost_pods::LostPods,
             moves::Moves,
             network_policies::NetworkPolicies,
-            pod_snapshots::PodSnapshots,
             pool_images::PoolImages,
             reconciler::Reconciler,
             replica_set::ReplicaSets,
@@ -116,6 +117,7 @@ struct ControllerContext {
     clock: Arc<dyn Clock>,
     sessions: Arc<Sessions>,
     events: Recorder,
+    failures: Failures,
     backpressure: Backpressure,
     handle: Handle,
     sealer: Sealer,
@@ -128,7 +130,10 @@ struct ControllerContext {
 
 /// Starts every controller. Each waits until this server leads.
 pub fn start(parts: &ControllerDeps) {
-    let shared = (Recorder::new(parts.clock.clone()), Backpressure::new(parts.clock.clone()));
+    let events = Recorder::new(parts.clock.clone());
+    let failures = Failures::new(events.clone(), parts.clock.clone());
+    let shared = (events, failures, Backpressure::new(parts.clock.clone()));
+    parts.spawn(&shared, FailureConditions::new);
     parts.spawn(&shared, |context| {
         NodeHealth::new(context.leader, context.sessions, context.clock, context.events)
     });
@@ -174,8 +179,7 @@ pub fn start(parts: &ControllerDeps) {
     });
     parts.spawn(&shared, Lifetimes::new);
     parts.spawn(&shared, Moves::new);
-    parts.spawn(&shared, PodSnapshots::new);
-    parts.spawn(&shared, workloads::storage_snapshots::StorageSnapshots::new);
+    parts.spawn(&shared, workloads::snapshots::Snapshots::new);
     parts.spawn(&shared, workloads::claim_snapshots::ClaimSnapshots::new);
     parts.spawn(&shared, workloads::recovery::Recovery::new);
     parts.spawn(&shared, builds::Builds::new);
@@ -210,13 +214,13 @@ pub fn start(parts: &ControllerDeps) {
 impl ControllerDeps {
     fn spawn<C: Controller>(
         &self,
-        shared: &(Recorder, Backpressure),
+        shared: &(Recorder, Failures, Backpressure),
         build: impl Fn(ControllerContext) -> C + Send + Sync + 'static,
     ) {
         let handle = self.handle.clone();
         let clock = self.clock.clone();
         let sessions = self.sessions.clone();
-        let (events, backpressure) = shared.clone();
+        let (events, failures, backpressure) = shared.clone();
         let raft = self.handle.clone();
         let sealer = self.sealer.clone();
         let peers = self.peers.clone();
@@ -225,12 +229,16 @@ impl ControllerDeps {
         let terminated_pods_max = self.terminated_pods_max;
         let ingress = self.ingress.clone();
         let build_for_term = move |term| {
-            let leader = Leader::new(handle.clone(), term, C::NAME);
+            let mut leader = Leader::new(handle.clone(), term, C::NAME);
+            if !C::REPORTS_REJECTIONS {
+                leader = leader.reporting_to(failures.clone(), C::NAME);
+            }
             build(ControllerContext {
                 leader,
                 clock: clock.clone(),
                 sessions: sessions.clone(),
                 events: events.clone(),
+                failures: failures.clone(),
                 backpressure: backpressure.clone(),
                 handle: raft.clone(),
                 sealer: sealer.clone(),

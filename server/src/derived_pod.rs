@@ -75,9 +75,9 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
         RESTORING,
         PREVIOUS_NODE,
         boss_proto::recovery::AWAITS_RECOVERY,
-        hibernation::FAILURE,
+        hibernation::legacy::FAILURE,
         hibernation::MOVE_REQUEST,
-        hibernation::TRANSITION,
+        hibernation::legacy::TRANSITION,
     ]) {
         metadata.annotations.remove(key);
     }

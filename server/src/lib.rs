@@ -30,6 +30,7 @@ pub mod reads;
 mod scan;
 pub(crate) mod schedule;
 pub mod sealing;
+mod uses;
 pub mod webhooks;
 pub mod writes;
 

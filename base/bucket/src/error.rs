@@ -13,7 +13,12 @@ pub enum Error {
     /// The server has no bucket.
     #[error("no bucket is configured: add a [bucket] section to server.toml on every server")]
     NotConfigured,
-    /// The service cannot be reached, or reports a temporary failure.
+    /// The service throttles, or reports another temporary failure.
+    #[error(
+        "the bucket is unavailable ({0}): if this lasts, check its service and its request limits"
+    )]
+    Busy(String),
+    /// The service cannot be reached.
     #[error(
         "the bucket is unavailable ({0}): check its service, and bucket.endpoint in server.toml"
     )]
@@ -44,6 +49,11 @@ pub enum Error {
     /// A name has a character that could leave its directory, or is too long.
     #[error("an object's name must have 1 to 200 letters, digits, '.', '-' or '_'")]
     InvalidName,
+    /// The service has rejected a request as invalid.
+    #[error(
+        "the bucket has rejected a request ({0}): check bucket.endpoint, bucket.region, and the bucket's Object Lock settings"
+    )]
+    InvalidRequest(String),
     /// Any other failure.
     #[error("{0}")]
     Other(String),
@@ -55,14 +65,20 @@ impl Error {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::NotConfigured => "BucketNotConfigured",
-            Self::Unavailable(_) => "BucketUnavailable",
+            Self::Busy(_) | Self::Unavailable(_) => "BucketUnavailable",
             Self::Slow(_) => "BucketSlow",
             Self::Full => "BucketFull",
             Self::Denied(_) => "BucketAccessDenied",
             Self::Missing(_) => "BucketObjectMissing",
             Self::Corrupt(_) => "BucketObjectCorrupt",
-            Self::InvalidName | Self::Other(_) => "BucketError",
+            Self::InvalidName | Self::InvalidRequest(_) | Self::Other(_) => "BucketError",
         }
+    }
+
+    /// Whether the operation may succeed later without any change by the user.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Busy(_) | Self::Unavailable(_) | Self::Slow(_))
     }
 
     /// Whether the bucket works, but has lost the data.
@@ -104,7 +120,8 @@ impl Error {
             (404, _) => Self::Missing(path.to_owned()),
             (416, _) => Self::Corrupt(path.to_owned()),
             (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken") => Self::Denied(summary),
-            (408 | 429 | 500.., _) => Self::Unavailable(summary),
+            (408 | 429 | 500.., _) | (_, "RequestTimeout") => Self::Busy(summary),
+            (400, "InvalidRequest") => Self::InvalidRequest(summary),
             (status, _) => Self::Other(format!(
                 "the bucket's response is unexpected ({}): check bucket.endpoint and bucket.region",
                 if status == 0 { "a redirect, or not S3" } else { &summary }

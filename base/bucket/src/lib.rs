@@ -22,5 +22,9 @@ mod signing;
 mod transport;
 
 pub use self::{
-    client::Bucket, error::Error, ownership::Owner, repository::Repository, settings::Settings,
+    client::{Bucket, Outage},
+    error::Error,
+    ownership::Owner,
+    repository::Repository,
+    settings::Settings,
 };

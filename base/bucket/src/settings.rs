@@ -22,6 +22,8 @@ pub struct Settings {
     pub(crate) timeout: Duration,
     /// The interval between scheduled backups; `None` if they are disabled.
     pub backup_interval: Option<Duration>,
+    /// The interval at which snapshots in the bucket are read back; `None` if they never are.
+    pub verify_interval: Option<Duration>,
     /// The number of backups to keep.
     pub backups_kept: usize,
     /// Whether pod snapshots and built images without a location are stored in the bucket.
@@ -50,6 +52,7 @@ impl Settings {
         };
         let timeout = number("timeout_seconds", 1..=3_600, 60);
         let backup_interval = number("backup_interval_seconds", 0..=30 * 86_400, 3_600);
+        let verify_interval = number("verify_interval_seconds", 0..=365 * 86_400, 7 * 86_400);
         let backups_kept = number("backups_kept", 1..=1_000, 30);
         let pod_snapshots = section.flag("pod_snapshots", problems).unwrap_or_default();
         section.finish(problems);
@@ -76,6 +79,7 @@ impl Settings {
             ca,
             timeout: Duration::from_secs(timeout),
             backup_interval: (backup_interval > 0).then(|| Duration::from_secs(backup_interval)),
+            verify_interval: (verify_interval > 0).then(|| Duration::from_secs(verify_interval)),
             backups_kept: usize::try_from(backups_kept).ok()?,
             pod_snapshots,
         })

@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use crate::{
-    Error, sys,
+    Error, Room, sys,
     tree::{Change, DEPTH_MAX, Entry, is_plain_name},
 };
 
@@ -25,6 +25,10 @@ use crate::{
 const SYNCED_FILES_MAX: usize = 128;
 /// Writeback starts after this much data, so that little is left for the final sync.
 const WRITEBACK_BYTES: usize = 8 << 20;
+/// The room that is requested at once.
+const GRANT_BYTES: usize = 256 << 10;
+/// What an entry may take besides its data: an inode, a name, and the rest of its last block.
+const ENTRY_BYTES: usize = 8 << 10;
 
 /// Applies entries in the order of a scan.
 pub(crate) struct Applier {
@@ -36,6 +40,9 @@ pub(crate) struct Applier {
     to_sync: Option<Vec<File>>,
     dirty_bytes: usize,
     buffer: Vec<u8>,
+    room: Room,
+    /// The part of the granted room that is not used yet.
+    granted_bytes: usize,
 }
 
 struct Directory {
@@ -47,7 +54,7 @@ struct Directory {
 
 impl Applier {
     /// Opens an existing directory.
-    pub(crate) fn open(destination: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(destination: &Path, room: Room) -> Result<Self, Error> {
         let handle = rustix::fs::open(destination, sys::DIRECTORY, Mode::empty());
         let root = Directory {
             handle: handle.map_err(io::Error::from)?.into(),
@@ -61,11 +68,24 @@ impl Applier {
             to_sync: Some(Vec::new()),
             dirty_bytes: 0,
             buffer: vec![0; sys::XATTR_BYTES_MAX],
+            room,
+            granted_bytes: 0,
         })
+    }
+
+    /// Accounts for a write, and asks for more room if necessary.
+    fn charge(&mut self, bytes: usize) -> io::Result<()> {
+        if bytes > self.granted_bytes {
+            self.granted_bytes = bytes.max(GRANT_BYTES);
+            (self.room)(self.granted_bytes)?;
+        }
+        self.granted_bytes -= bytes;
+        Ok(())
     }
 
     pub(crate) fn entry(&mut self, entry: Entry, change: Change) -> Result<(), Error> {
         self.close_file()?;
+        self.charge(ENTRY_BYTES)?;
         let path = entry.path.clone();
         let (parent, name) = match path.iter().rposition(|byte| *byte == b'/') {
             Some(slash) => (&path[..slash], &path[slash + 1..]),
@@ -90,6 +110,7 @@ impl Applier {
 
     /// Writes data of the last entry.
     pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), Error> {
+        self.charge(data.len())?;
         self.dirty_bytes += data.len();
         let starts_writeback = self.dirty_bytes >= WRITEBACK_BYTES;
         if starts_writeback {

@@ -132,9 +132,9 @@ pub struct Receiver {
 
 impl Receiver {
     /// Opens a directory that is empty, or holds what the sender takes as received.
-    pub fn open(destination: &Path) -> Result<Self, Error> {
+    pub fn open(destination: &Path, room: crate::Room) -> Result<Self, Error> {
         Ok(Self {
-            applier: Applier::open(destination)?,
+            applier: Applier::open(destination, room)?,
             seeds: SeedReader::new(destination),
             has_ended: false,
         })

@@ -29,6 +29,9 @@ pub use self::{
     seed::SEED_ROOT,
 };
 
+/// Called before about this many bytes are written to a disk. An error ends the writing.
+pub type Room = Box<dyn FnMut(usize) -> io::Result<()> + Send>;
+
 /// The reason why a tree cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

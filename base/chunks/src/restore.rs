@@ -3,7 +3,7 @@
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
 use crate::{
-    BLOB_BYTES_MAX, BlobId, Error, Key, Manifest,
+    BLOB_BYTES_MAX, BlobId, Error, Key, Manifest, Room,
     apply::Applier,
     blob::{Cipher, SALT_BYTES, decompress},
     tree::Change,
@@ -11,9 +11,15 @@ use crate::{
 
 /// Writes the snapshot `digest` into `destination`, and syncs it to disk. `blobs` is a directory
 /// with all its blobs, each under its name.
-pub fn restore(blobs: &Path, key: &Key, digest: BlobId, destination: &Path) -> Result<(), Error> {
+pub fn restore(
+    blobs: &Path,
+    key: &Key,
+    digest: BlobId,
+    destination: &Path,
+    room: Room,
+) -> Result<(), Error> {
     let Manifest { entries, packs } = Manifest::load(blobs, key, digest)?;
-    let mut applier = Applier::open(destination)?;
+    let mut applier = Applier::open(destination, room)?;
     let mut current: Option<(BlobId, File, Cipher)> = None;
     let mut record = Vec::new();
     for mut entry in entries {

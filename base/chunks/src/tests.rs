@@ -59,13 +59,19 @@ impl Fixture {
 
     fn restore(&self, snapshot: &Summary) -> Result<Listing, Error> {
         let copy = tempfile::tempdir_in(self.dir.path()).unwrap();
-        restore(&self.path("blobs"), &self.key, snapshot.digest, copy.path())?;
+        restore(
+            &self.path("blobs"),
+            &self.key,
+            snapshot.digest,
+            copy.path(),
+            Box::new(|_| Ok(())),
+        )?;
         Ok(list(&copy.path().join("data")))
     }
 
     /// Updates the staged copy, and returns the size of the stream.
     fn stage(&mut self) -> u64 {
-        let mut receiver = Receiver::open(&self.path("staged")).unwrap();
+        let mut receiver = Receiver::open(&self.path("staged"), Box::new(|_| Ok(()))).unwrap();
         let mut apply = |batch: Vec<u8>| receiver.apply(&batch).map_err(std::io::Error::other);
         let sent = send(&self.source, &self.received, &mut apply).unwrap();
         receiver.finish().unwrap();
@@ -271,7 +277,7 @@ fn no_entry_reaches_outside_the_destination() {
         (hard_link("data/dir/outside"), Change::New),
         (hard_link("../source/outside"), Change::New),
     ] {
-        let mut applier = Applier::open(&fixture.path("staged")).unwrap();
+        let mut applier = Applier::open(&fixture.path("staged"), Box::new(|_| Ok(()))).unwrap();
         applier.entry(entry("data", 0o040_755), Change::New).unwrap();
         applier.entry(link("data/dir", "../../source"), Change::New).unwrap();
         applier.entry(link("data/file", "../../source/outside"), Change::New).unwrap();
@@ -311,7 +317,9 @@ fn a_scan_follows_no_link_in_a_tree_that_changes_and_can_be_cancelled() {
     fixture.source.cancel();
     let cancelled = send(&fixture.source, &fixture.received, &mut |_| Ok(()));
     assert!(matches!(cancelled, Err(Error::Cancelled)));
-    assert!(Receiver::open(&fixture.path("staged")).unwrap().finish().is_err());
+    assert!(
+        Receiver::open(&fixture.path("staged"), Box::new(|_| Ok(()))).unwrap().finish().is_err()
+    );
 }
 
 #[test]

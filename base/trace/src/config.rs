@@ -8,10 +8,9 @@ use std::{
 use boss_base::{
     config::{Problems, Section, check_private},
     text,
-    tls::system_ca_bundle,
+    tls::{Trust, system_ca_bundle},
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
-use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 pub(crate) const MILLION: u64 = 1_000_000;
 const TRACES_PATH: &str = "/v1/traces";
@@ -20,7 +19,7 @@ const TRACES_PATH: &str = "/v1/traces";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     pub(crate) url: Uri,
-    pub(crate) ca: Vec<CertificateDer<'static>>,
+    pub(crate) ca: Trust,
     pub(crate) headers: HeaderMap,
     pub(crate) sampling_rate_per_million: u64,
 }
@@ -60,7 +59,7 @@ impl Config {
         if !is_https && ca_file.is_some() {
             return problems.none("tracing.ca", "needs an endpoint that starts with https://");
         }
-        let ca = if is_https { read_ca(ca_file, problems)? } else { Vec::new() };
+        let ca = if is_https { read_ca(ca_file, problems)? } else { Trust::default() };
         Some(Self { url, ca, headers: headers?, sampling_rate_per_million: 0 })
     }
 }
@@ -76,17 +75,16 @@ fn parse_url(endpoint: &str) -> Option<Uri> {
     is_valid.then_some(url)
 }
 
-fn read_ca(file: Option<PathBuf>, problems: &mut Problems) -> Option<Vec<CertificateDer<'static>>> {
+fn read_ca(file: Option<PathBuf>, problems: &mut Problems) -> Option<Trust> {
     const KEY: &str = "tracing.ca";
     let Some(path) = file.or_else(system_ca_bundle) else {
         return problems.none(KEY, "is missing, and this machine has no CA bundle");
     };
     let pem = read_file(KEY, &path, problems)?;
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
-    if certificates.is_empty() {
-        return problems.none(KEY, format!("{} contains no PEM certificate", path.display()));
+    match Trust::default().with_pem(&pem) {
+        Ok(trust) => Some(trust),
+        Err(_) => problems.none(KEY, format!("{} contains no PEM certificate", path.display())),
     }
-    Some(certificates)
 }
 
 fn read_headers(path: &Path, problems: &mut Problems) -> Option<HeaderMap> {

@@ -80,7 +80,7 @@ impl Exporter {
     fn spawn(config: &Config, resource: Vec<KeyValue>) -> io::Result<Self> {
         let (queue, spans) = mpsc::channel(QUEUED_SPANS_MAX);
         let stopping = CancellationToken::new();
-        let collector = Collector::new(config)?;
+        let collector = Collector::new(config);
         let worker = ExportWorker { collector, resource, spans, stopping: stopping.clone() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = thread::Builder::new().name("trace-exporter".to_owned()).spawn(move || {
@@ -183,7 +183,7 @@ mod tests {
         let stalled = TcpListener::bind("127.0.0.1:0").unwrap();
         let config = Config {
             url: format!("http://{}/v1/traces", stalled.local_addr().unwrap()).parse().unwrap(),
-            ca: Vec::new(),
+            ca: Default::default(),
             headers: http::HeaderMap::new(),
             sampling_rate_per_million: crate::config::MILLION,
         };

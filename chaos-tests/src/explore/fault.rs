@@ -36,11 +36,7 @@ pub struct Fault {
 
 /// Faults that are not fixed yet: a part of the summary or the detail, and a description. They end
 /// a run and are reported, but do not fail the exploration.
-const KNOWN: [(&str, &str); 7] = [
-    ("usage differs from the quota", "usage does not count volume snapshots"),
-    ("the disks hold more than usage shows", "usage does not count checkpoints"),
-    ("(Evicted)", "what Boss writes to a nearly full disk causes an eviction"),
-    ("are on top of the image", "an image that only a stored sandbox needs is removed"),
+const KNOWN: [(&str, &str); 3] = [
     ("listed twice", "a webhook gets its own output in a derived pod"),
     ("a build step has only one container", "an injected sidecar stops builds"),
     ("`bossctl run` does not return", "`run` follows an injected sidecar"),

@@ -49,8 +49,6 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) throttle: Throttle,
     pub(super) webhooks: Webhooks,
-    /// The bytes on the nodes' disks before the first step.
-    pub(super) initial_bytes: u64,
     /// The number of values that [`World::token`] has returned.
     tokens: usize,
     /// The `bossctl serve` of each tenant that has used Docker's or E2B's API.
@@ -97,7 +95,6 @@ impl World {
             hosts,
             throttle,
             webhooks,
-            initial_bytes: 0,
             tokens: 0,
             serves: BTreeMap::new(),
             bossctl: Bossctl::of(&cluster),
@@ -108,7 +105,6 @@ impl World {
         world.wait_for_providers().await;
         image::write(&world.bossctl.home().join("probe.tar"), 0)?;
         world.create_tenants().await.map_err(|fault| io::Error::other(fault.to_string()))?;
-        world.initial_bytes = world.hosts.iter().map(Host::used_bytes).sum();
         Ok(world)
     }
 

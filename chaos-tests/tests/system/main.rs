@@ -47,6 +47,7 @@ mod simulated_nodes;
 mod simulation;
 mod sprint;
 mod stateful_sets;
+mod storage;
 mod upgrade;
 mod usage;
 mod wasm;

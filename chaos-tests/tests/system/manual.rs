@@ -151,7 +151,7 @@ pages! {
         & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases"
         & "workloads/custom-resources",
     sandboxes_are_claimed_from_a_pool: "sandboxes/warm-pools",
-    policies_and_quotas_are_enforced: "operate/policies" & "operate/usage",
+    policies_and_quotas_are_enforced: "operate/policies" & "operate/usage" & "operate/disk-space",
     sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",
     secrets_are_stored_and_resealed: "operate/secrets",
     pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",

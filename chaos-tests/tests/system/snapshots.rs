@@ -229,11 +229,13 @@ async fn other_tenants_are_denied(cluster: &Cluster) {
 
 async fn quota_and_expiry_are_enforced(cluster: &Cluster, source: &Sandbox) {
     let bossctl = Bossctl::of(cluster);
+    shell(source, "echo brief > /marker").await.unwrap();
     bossctl
         .succeed(&["snapshot", "create", "source", "brief", "--expires", "1h", "--replicas", "1"])
         .await;
     assert_eq!(status(cluster, "brief").await.nodes, ["node-1"]);
-    // The snapshots share three megabytes, but the quota counts that data once per snapshot.
+    // Each snapshot has another layer of three megabytes.
+    shell(source, "echo more > /marker").await.unwrap();
     let quota = "kind: ResourceQuota\nmetadata: {name: q}\nspec: {hard: {snapshots.storage: 8Mi}}";
     apply(&bossctl, &[quota]).await;
     assert_fails(&bossctl, "snapshot create source more", "quota snapshots.storage").await;

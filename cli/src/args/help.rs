@@ -27,7 +27,7 @@ const GROUPS: [(&str, &str); 7] = [
         "apply create get describe edit patch replace delete label annotate diff wait watch txn",
     ),
     ("Workloads", "rollout scale autoscale expose set"),
-    ("Debugging", "logs exec ssh command attach file cp port-forward url events top usage why"),
+    ("Debugging", "logs exec ssh command attach file cp port-forward url events top usage df why"),
     ("Nodes and control plane", "node cordon uncordon drain taint profile bench verify"),
     ("Security", "auth token secret certs policy audit"),
 ];

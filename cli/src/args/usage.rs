@@ -1,4 +1,4 @@
-//! The arguments of `bossctl usage`.
+//! The arguments of `bossctl usage` and `bossctl df`.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,6 +19,20 @@ pub struct Usage {
     /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
     pub output: UsageFormat,
+}
+
+/// The arguments of `bossctl df`.
+#[derive(Debug, Args)]
+pub struct Df {
+    /// Show only this node; without -n, everything on it
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    /// Show all namespaces, and the data of the nodes themselves
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    /// Output format
+    #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
+    pub output: super::ReportFormat,
 }
 
 /// The output format of `bossctl usage`.

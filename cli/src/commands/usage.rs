@@ -16,10 +16,19 @@ use crate::{
     terminal,
 };
 
-const HEADERS: [&str; 6] =
-    ["NAMESPACE", "STARTS", "CPU-SECONDS", "MEMORY-GIB-HOURS", "STORAGE-GIB-HOURS", "STORED"];
+const HEADERS: [&str; 9] = [
+    "NAMESPACE",
+    "STARTS",
+    "CPU-SECONDS",
+    "MEMORY-GIB-HOURS",
+    "STORAGE-GIB-HOURS",
+    "STORED",
+    "CHECKPOINTS",
+    "CACHE-MOUNTS",
+    "TOTAL-STORED",
+];
 /// The keys in JSON and YAML, and the columns in CSV.
-const FIELDS: [&str; 7] = [
+const FIELDS: [&str; 12] = [
     "namespace",
     "deleted",
     "starts",
@@ -27,6 +36,11 @@ const FIELDS: [&str; 7] = [
     "memoryGibHours",
     "storageGibHours",
     "storedBytes",
+    "checkpointGibHours",
+    "checkpointBytes",
+    "cacheMountGibHours",
+    "cacheMountBytes",
+    "totalStoredBytes",
 ];
 
 pub(super) async fn run(args: &Usage, session: &Session) -> Result<Exit, Failure> {
@@ -73,7 +87,7 @@ pub(super) async fn run(args: &Usage, session: &Session) -> Result<Exit, Failure
 }
 
 /// The values of [`FIELDS`]. Protobuf's JSON would omit zeros and quote integers.
-fn values(item: &NamespaceUsage) -> [Value; 7] {
+fn values(item: &NamespaceUsage) -> [Value; 12] {
     [
         json!(item.namespace),
         json!(item.deleted),
@@ -82,7 +96,16 @@ fn values(item: &NamespaceUsage) -> [Value; 7] {
         json!(item.memory_gib_hours),
         json!(item.storage_gib_hours),
         json!(item.stored_bytes),
+        json!(item.checkpoint_gib_hours),
+        json!(item.checkpoint_bytes),
+        json!(item.cache_mount_gib_hours),
+        json!(item.cache_mount_bytes),
+        json!(total_stored_bytes(item)),
     ]
+}
+
+fn total_stored_bytes(item: &NamespaceUsage) -> u64 {
+    item.stored_bytes.saturating_add(item.checkpoint_bytes).saturating_add(item.cache_mount_bytes)
 }
 
 fn csv(since: &str, until: &str, items: &[NamespaceUsage]) -> String {
@@ -100,12 +123,16 @@ fn row(item: &NamespaceUsage) -> Vec<String> {
         name if item.deleted => format!("{name} (deleted)"),
         name => name.to_owned(),
     };
+    let mebibytes = |bytes: u64| format!("{}Mi", bytes.div_ceil(1024 * 1024));
     vec![
         output::clean(&name),
         item.starts.to_string(),
         format!("{:.2}", item.cpu_seconds),
         format!("{:.4}", item.memory_gib_hours),
         format!("{:.4}", item.storage_gib_hours),
-        format!("{}Mi", item.stored_bytes.div_ceil(1024 * 1024)),
+        mebibytes(item.stored_bytes),
+        mebibytes(item.checkpoint_bytes),
+        mebibytes(item.cache_mount_bytes),
+        mebibytes(total_stored_bytes(item)),
     ]
 }

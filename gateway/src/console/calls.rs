@@ -64,6 +64,7 @@ pub(super) fn call<'a>(
         "tokens" => Box::pin(tokens::list_join_tokens(client)),
         "token.create" => Box::pin(tokens::create(client, params)),
         "token.revoke" => Box::pin(tokens::revoke(client, params)),
+        "usage.disk" => Box::pin(usage::disk(client, params)),
         "usage.history" => Box::pin(usage::history(client, params)),
         "usage.report" => Box::pin(usage::report(client, params)),
         "drain" => Box::pin(drain::drain(client, params)),

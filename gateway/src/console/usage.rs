@@ -46,3 +46,18 @@ pub(super) async fn report(client: &Client, mut params: Params) -> MethodResult 
     let report = client.usage_report(request).await?;
     Ok(json!(report))
 }
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Disk {
+    #[serde(default)]
+    node: String,
+}
+
+/// Returns what `bossctl df` prints.
+pub(super) async fn disk(client: &Client, mut params: Params) -> MethodResult {
+    let Disk { node } = params.take_args()?;
+    let request = v1::GetDiskUsageRequest { namespace: params.namespace, node_name: node };
+    let report = client.disk_usage(request).await?;
+    Ok(json!(report))
+}

@@ -2,14 +2,13 @@
 //! on time and size. It follows no redirects and uses no proxy.
 
 use std::{
-    fs,
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use boss_base::{text, tls::system_ca_bundle};
+use boss_base::tls::Trust;
 use http::{
     Method, Request, Uri,
     header::{ACCEPT, CONTENT_TYPE, HOST},
@@ -17,8 +16,8 @@ use http::{
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -93,24 +92,11 @@ pub struct HttpClient {
 impl HttpClient {
     /// Creates a client that trusts the CAs in a file, or else the system trust store.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, Error> {
-        let path = ca_file.map(Path::to_owned).or_else(system_ca_bundle).unwrap_or_default();
-        let bad = |problem: String| Error::CaBundle { path: path.clone(), problem };
-        let mut roots = RootCertStore::empty();
-        // A machine without a trust store can still use plain HTTP to loopback.
-        if ca_file.is_some() || path.exists() {
-            let pem =
-                fs::read(&path).map(text::normalize).map_err(|error| bad(error.to_string()))?;
-            let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
-            let (added, _) = roots.add_parsable_certificates(certificates);
-            if added == 0 {
-                return Err(bad("no certificate found".to_owned()));
-            }
-        }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| bad(error.to_string()))?;
-        Ok(Self { tls: Arc::new(config.with_root_certificates(roots).with_no_client_auth()) })
+        let trust = Trust::file_or_system(ca_file).map_err(|error| Error::CaBundle {
+            path: ca_file.map(Path::to_owned).unwrap_or_default(),
+            problem: error.to_string(),
+        })?;
+        Ok(Self { tls: Arc::new(trust.client_config()) })
     }
 
     /// Sends a GET request.

@@ -29,7 +29,7 @@ pub use parent::parent_for_runtime;
 pub use processes::descendants_usage;
 pub use reader::UsageReader;
 pub use unified::SetupError;
-pub use usage::{MemoryStats, Usage, anonymous_bytes, usage};
+pub use usage::{MemoryStats, UnbackedMemory, Usage, anonymous_bytes, unbacked_memory, usage};
 
 /// A cgroup to create and join, with the settings to write first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -47,6 +47,9 @@ pub struct SaveRequest {
     pub freezer: Freezer,
     /// Why the container is saved.
     pub purpose: Purpose,
+    /// The checkpoint is refused if it leaves less free space on its disk.
+    #[serde(default)]
+    pub free_bytes_min: u64,
     /// Set if the container is saved together with others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodSave>,
@@ -109,6 +112,22 @@ impl Checkpoint {
     pub fn is_usable(&self) -> bool {
         fs::read_to_string(self.0.join(COMPLETE))
             .is_ok_and(|boot_id| self.is_synced() || boot_id == proc_stat::boot_id())
+    }
+
+    /// Returns the disk space that the checkpoint takes, without a guest's shared root file system.
+    #[must_use]
+    pub fn disk_bytes(&self) -> u64 {
+        let mut usage = crate::disk_usage::DiskUsage::default();
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(file) if file.is_dir() => usage.add_dir(&entry.path()),
+                Ok(file) if entry.path().extension().is_none_or(|end| end != "erofs") => {
+                    usage.add(&file);
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        usage.bytes()
     }
 
     /// Whether the checkpoint and the pod's files are on disk.

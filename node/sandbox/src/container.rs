@@ -64,6 +64,7 @@ pub(crate) use sibling::Sibling;
 pub(crate) use template::Template;
 pub(crate) use user_namespace::gain_capabilities;
 pub use user_namespace::has_subordinate_ids;
+pub use volumes::copy_contents;
 
 /// The directory, next to a container's plan, that holds its writable layer and the overlayfs work
 /// directory.

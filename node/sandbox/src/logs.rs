@@ -33,6 +33,11 @@ pub fn bytes(dir: &Path) -> u64 {
     segments(dir).filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum()
 }
 
+/// Returns the files of the log of the sandbox in `dir`.
+pub fn paths(dir: &Path) -> impl Iterator<Item = std::path::PathBuf> {
+    segments(dir).map(|segment| segment.path())
+}
+
 /// Replaces the log of an exited sandbox with the single line `reason`.
 pub fn replace(dir: &Path, attempt: u32, reason: &str, time_us: u64) -> io::Result<()> {
     for segment in segments(dir) {

@@ -9,7 +9,6 @@ mod environment;
 mod event_loop;
 mod inherited;
 mod interpreter;
-mod legacy;
 mod memory;
 mod pid_one;
 mod pod_checkpoint;

@@ -91,7 +91,7 @@ impl Ledger {
             memory_kib_seconds: reading
                 .memory_kib_seconds
                 .saturating_sub(counted.memory_kib_seconds),
-            storage_kib_seconds: 0,
+            ..UsageAmounts::default()
         };
         if amounts == UsageAmounts::default() {
             return;
@@ -154,7 +154,7 @@ fn spread(namespace: &str, mut rest: UsageAmounts, from: u64, to: u64) -> Vec<En
             starts: mem::take(&mut rest.starts),
             cpu_micros: take_share(&mut rest.cpu_micros),
             memory_kib_seconds: take_share(&mut rest.memory_kib_seconds),
-            storage_kib_seconds: 0,
+            ..UsageAmounts::default()
         };
         // The midpoint is the most likely to be within the namespace's life if clocks differ.
         let unix_seconds = from.midpoint(end);

@@ -19,19 +19,26 @@ use boss_proto::{
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body},
 };
+use futures_util::future::BoxFuture;
 use tokio::{
     io::{AsyncWriteExt, ReadHalf},
     sync::mpsc,
 };
 
 pub(crate) use self::masking::Masker;
-use super::{sandbox_index::SandboxIndex, snapshots::Fetcher};
+use super::{
+    sandbox_index::{PodEntry, SandboxIndex},
+    snapshots::Fetcher,
+};
 use crate::{
     artifacts::{self, Images},
+    disk::{Item, Scope, Store},
     runtime,
 };
 
 const GC_INTERVAL: Duration = Duration::from_secs(300);
+/// How soon a lowered quota, or the deletion of a namespace, frees its cache mounts.
+const QUOTA_INTERVAL: Duration = Duration::from_secs(15);
 /// The number of uploaded chunks that may wait for the disk.
 const QUEUED_CHUNKS_MAX: usize = 16;
 
@@ -67,12 +74,19 @@ pub(crate) struct Builds {
 impl Builds {
     /// Spawns the task that removes unused build files. Must be called after sandboxes are adopted.
     pub(super) fn start_gc(&self) {
+        self.images.ledger().add_store(self.clone());
         let builds = self.clone();
         let token = self.tasks.token();
         self.tasks.spawn("build-gc", OnExit::Log, async move {
             while !token.is_cancelled() {
                 builds.collect_garbage().await;
-                token.run_until_cancelled(tokio::time::sleep(GC_INTERVAL)).await;
+                let enforce_quotas = async {
+                    loop {
+                        tokio::time::sleep(QUOTA_INTERVAL).await;
+                        Box::pin(builds.enforce_cache_quotas()).await;
+                    }
+                };
+                token.run_until_cancelled(tokio::time::timeout(GC_INTERVAL, enforce_quotas)).await;
             }
         });
     }
@@ -81,6 +95,7 @@ impl Builds {
     pub(super) async fn serve(self, request: Incoming) {
         let namespace_uid = request.path().rsplit('/').next().unwrap_or_default().to_owned();
         let Ok(stream) = request.accept() else { return };
+        let _call = self.images.begin_build_call();
         let (reader, mut writer) = tokio::io::split(Socket::start(&self.tasks, stream, ()));
         let mut requests = Frames::new(reader, MESSAGE_BYTES_MAX);
         let Ok(v1::BuildCall { namespace, body }) = requests.next().await else { return };
@@ -182,12 +197,27 @@ impl Builds {
     }
 
     async fn collect_garbage(&self) {
-        let index = self.index.clone();
-        let collecting =
-            self.images.collect_build_files(move |item| cache_mounts::is_in_use(item, &index));
-        if let Err(error) = collecting.await {
+        if let Err(error) = self.images.collect_build_files().await {
             tracing::warn!(%error, "cannot remove unused build files");
         }
+        for namespace in self.images.cache_mount_namespaces() {
+            Box::pin(self.trim_caches(namespace)).await;
+        }
+    }
+}
+
+impl Store for Builds {
+    fn items(&self, _: Scope) -> BoxFuture<'_, Vec<Item>> {
+        let (images, index) = (self.images.clone(), self.index.clone());
+        let list = move || {
+            let runs_step =
+                |(_, pod): &(_, PodEntry)| pod.build_secrets.is_some() && !pod.is_finished;
+            let has_running_step = index.entries().iter().any(runs_step);
+            images.build_items(has_running_step, &move |dir| cache_mounts::is_in_use(dir, &index))
+        };
+        Box::pin(async {
+            self.tasks.run_blocking("list build files", list).await.unwrap_or_default()
+        })
     }
 }
 

@@ -20,6 +20,7 @@ use boss_proto::{
     features::Feature,
     ids::{Incarnation, NodeName, Uid},
     object::Resource,
+    quantity::Bytes,
     v1,
 };
 
@@ -267,6 +268,7 @@ impl Registration {
                 provider.unsupported.push(Feature::Devices.to_string());
             }
         }
+        let cache_mounts = self.images.cache_mount_sizes().into_iter();
         let AgentIdentity { state_id, boot_id } = self.identity.clone();
         v1::NodeStatus {
             allocatable: Some(host::allocatable(&capacity, &self.cgroups)),
@@ -276,6 +278,9 @@ impl Registration {
             node_info: Some(v1::NodeInfo { state_id, boot_id, claim, ..host::info() }),
             addresses: self.address.borrow().iter().map(ToString::to_string).collect(),
             images: images::select_reported(&self.images.list()),
+            cache_mounts: cache_mounts
+                .map(|(name, bytes)| (name, Bytes(bytes).to_string()))
+                .collect(),
             pod_cidrs: self.networks.pod_cidr().iter().map(ToString::to_string).collect(),
             pod_addresses: self.networks.addresses_in_use(),
             wireguard_public_key: self.networks.wireguard_public_key().into(),

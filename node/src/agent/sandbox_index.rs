@@ -207,6 +207,12 @@ impl SandboxIndex {
         self.follow(uid).map(|entry| entry.borrow().freezes.clone()).unwrap_or_default()
     }
 
+    /// The entries of all pods.
+    pub(crate) fn entries(&self) -> Vec<(Uid, PodEntry)> {
+        let pods = self.pods.lock().expect("the lock is not poisoned");
+        pods.iter().map(|(uid, entry)| (uid.clone(), entry.borrow().clone())).collect()
+    }
+
     /// The latest execution of each container of each pod.
     #[must_use]
     pub fn latest(&self) -> Vec<Sandbox> {

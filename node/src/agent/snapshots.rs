@@ -20,8 +20,8 @@ use tonic::transport::Channel;
 
 use crate::{
     artifacts::{
-        Credentials, Digest, Error, ImageGuard, Images, Incoming, Peers, Reference,
-        check_architecture,
+        Credentials, Digest, Error, ImageGuard, Images, Incoming, Peers, REVIEW_UIDS_MAX,
+        Reference, check_architecture,
     },
     network::Networks,
 };
@@ -33,8 +33,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// How often the node checks during a capture whether the snapshot has been deleted.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of uids in one request.
-const REVIEW_UIDS_MAX: usize = 2_000;
 /// A transfer that stalls for this long is abandoned, and the next node is tried.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -151,6 +149,14 @@ impl Fetcher {
         let _held = self.images.fetch_snapshot(&source.resolved, &source).await?;
         self.images.sync().await?;
         Ok(source.resolved.snapshot_uid)
+    }
+
+    /// Returns what the node may keep of a namespace's cache mounts, if a quota limits them.
+    pub(super) async fn cache_mount_quota(&self, namespace: &str) -> Option<u64> {
+        let quota = self.client.node_quota(namespace).await;
+        let quota =
+            quota.inspect_err(|error| tracing::debug!(%error, "cannot read a namespace's quota"));
+        quota.ok()?.cache_mount_bytes
     }
 
     async fn review(&self) {

@@ -127,6 +127,8 @@ pub fn merge(mut status: v1::PodStatus, stored: Option<&v1::PodStatus>) -> v1::P
         status.sandbox_uid.clone_from(&stored.sandbox_uid);
         status.restored_from.clone_from(&stored.restored_from);
         status.last_move.clone_from(&stored.last_move);
+        status.hibernation.clone_from(&stored.hibernation);
+        status.restoring = stored.restoring;
         status.start_failure.clone_from(&stored.start_failure);
         status.files_reset_at = status.files_reset_at.or(stored.files_reset_at);
         // A pod keeps its last address after it has finished.

@@ -4,6 +4,7 @@
 mod calls;
 mod capture;
 mod fetch;
+mod inventory;
 mod memory;
 mod review;
 mod transfer;
@@ -33,7 +34,7 @@ const SCRATCH_DIR: &str = "scratch";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The node has too little free space.
-    #[error("the node's disk is full: free space on it, or delete snapshots")]
+    #[error("the node's disk is full: {}", crate::disk::ADVICE)]
     DiskFull,
     /// The snapshot is larger than the remaining quota.
     #[error(

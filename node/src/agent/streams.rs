@@ -12,7 +12,6 @@ mod files;
 mod guest;
 mod hibernation;
 mod images;
-mod legacy;
 pub mod logs;
 pub mod network;
 mod own_connection;
@@ -46,7 +45,7 @@ use crate::artifacts;
 /// The reason why a stream ended without its result.
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    #[error("this agent does not know {0:?}; it is older than the servers")]
+    #[error("this agent serves {0:?} only in a tunnel: upgrade the servers")]
     UnknownPurpose(String),
     #[error("the server sent an unknown request: {0}")]
     UnknownRequest(#[from] prost::DecodeError),

@@ -125,6 +125,7 @@ impl PodVolumes {
                 Arc::clone(&settings.clock),
                 tasks.clone(),
             ),
+            events: Arc::default(),
             restoring: Arc::default(),
         };
         let volumes =

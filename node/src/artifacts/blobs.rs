@@ -35,7 +35,7 @@ pub(super) struct LocatedBlob {
     /// Its name in the store.
     pub(super) name: Digest,
     pub(super) archive: Archive,
-    used: UseGuard,
+    pub(super) used: UseGuard,
 }
 
 impl LocatedBlob {

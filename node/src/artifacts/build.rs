@@ -24,7 +24,7 @@ use boss_dockerfile::Operation;
 use boss_proto::v1;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::storage::{Area, children, is_disk_full};
+pub(crate) use self::storage::{Area, children};
 use self::{extract::TempFiles, tree::Tree};
 use super::{
     Error, ImageConfig, ImageGuard, Images, blobs::LocatedBlob, capture::config_json,
@@ -167,7 +167,12 @@ impl Images {
         cancelled: CancellationToken,
     ) -> Result<Option<Staged>, Error> {
         let bytes_max = step.bytes_max.unwrap_or(u64::MAX).min(self.options().unpacked_bytes_max);
-        let mut temp_files = TempFiles::new(self.staging_path(), bytes_max, cancelled.clone());
+        let mut temp_files = TempFiles::new(
+            self.staging_path(),
+            bytes_max,
+            self.ledger().clone(),
+            cancelled.clone(),
+        );
         let tree = self.changed_files(step, &mut temp_files).map_err(build_error)?;
         if tree.entries().is_empty() && !is_first {
             return Ok(None);

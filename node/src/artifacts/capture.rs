@@ -23,6 +23,7 @@ use super::{
     platform::Platform,
     snapshots::snapshot_digest,
 };
+use crate::disk::Reservation;
 
 /// A snapshot in progress. Its files are removed unless it is completed.
 pub struct Capture {
@@ -117,9 +118,11 @@ impl Capture {
         self.mount_points = Some(mount_points);
     }
 
-    /// Refuses the snapshot unless the disk has room for `bytes` besides the sandbox's files.
-    pub async fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        self.store.reserve_for_snapshot(self.estimate.saturating_add(bytes)).await
+    /// Reserves `bytes`, if the disk has room for them besides the sandbox's files.
+    pub async fn reserve(&self, bytes: u64) -> Result<Reservation, Error> {
+        self.store.make_room(self.estimate.saturating_add(bytes)).await?;
+        let dir = &self.store.settings().dir;
+        self.store.ledger().reserve(dir, bytes).await.map_err(Error::io("write", dir))
     }
 
     /// Cancelling this token aborts the copy of a layer, and keeps the snapshot from being stored.
@@ -235,7 +238,7 @@ impl Images {
         bytes: u64,
         quota: Option<u64>,
     ) -> Result<Capture, Error> {
-        self.reserve_for_snapshot(bytes).await?;
+        self.make_room(bytes).await?;
         Ok(Capture {
             store: self.clone(),
             quota,

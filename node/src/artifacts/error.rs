@@ -81,11 +81,7 @@ pub enum Error {
         found: Digest,
     },
     /// The disk is full.
-    #[error(
-        "the disk of {} is full: free some space, for example with `bossctl image prune --all`, which removes imported images too; \
-         the partial image was discarded",
-        .0.display()
-    )]
+    #[error("the disk of {} is full: {}", .0.display(), crate::disk::ADVICE)]
     DiskFull(PathBuf),
     /// The unpacked image exceeds the size limit.
     #[error(
@@ -120,6 +116,14 @@ pub enum Error {
     /// The image is in use by sandboxes.
     #[error("the image {0} is in use by a pod: delete the pod first")]
     InUse(String),
+    /// A pod that has no container on this node needs the image.
+    #[error("the image {image} is needed by pod {pod}, which is not running: delete the pod first")]
+    Needed {
+        /// The image.
+        image: String,
+        /// The pod, as `NAMESPACE/NAME`.
+        pod: String,
+    },
     /// The store was written by a newer agent.
     #[error("the image store {} has format {found}, but this agent supports {supported}: use a newer boss-node", .dir.display())]
     NewerFormat {
@@ -172,6 +176,7 @@ impl Error {
             | Self::Truncated
             | Self::NotFound(_)
             | Self::InUse(_)
+            | Self::Needed { .. }
             | Self::NewerFormat { .. }
             | Self::Io { .. }
             | Self::Snapshot(_)

@@ -38,7 +38,8 @@ impl Images {
         let staging =
             StagingDir(self.layers().staging_dir().join(format!("{:016x}", rand::random::<u64>())));
         let bytes_max = self.options().unpacked_bytes_max;
-        let extract = move || Ok((extract_files(source, &staging.0, bytes_max)?, staging));
+        let ledger = self.ledger().clone();
+        let extract = move || Ok((extract_files(source, &staging.0, bytes_max, &ledger)?, staging));
         let (files, staging) = self.run_blocking("image-import", extract).await?;
         let imported = self.import_files(files, names).await;
         let remove = move || {
@@ -123,12 +124,17 @@ impl Drop for StagingDir {
 }
 
 /// Extracts the files of an archive under generated names, since its index may come last.
-fn extract_files(source: impl Read, dir: &Path, bytes_max: u64) -> Result<Files, Error> {
+fn extract_files(
+    source: impl Read,
+    dir: &Path,
+    bytes_max: u64,
+    ledger: &crate::disk::Ledger,
+) -> Result<Files, Error> {
     fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
     let mut files = BTreeMap::new();
     let mut links = BTreeMap::new();
     let extract = || -> io::Result<()> {
-        let source = decompress(source)?;
+        let source = super::guarded::DiskGuardReader::new(decompress(source)?, ledger, dir);
         let mut archive = tar::Archive::new(Bounded { source, budget: Budget::new(bytes_max) });
         for entry in archive.entries()? {
             let mut entry = entry?;

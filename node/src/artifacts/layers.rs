@@ -4,7 +4,7 @@
 //! `layers/DIGEST/fs` is the directory that overlayfs stacks, and `layers/DIGEST/layer.json` holds
 //! its size. A layer is built in `new/` and then renamed. Its files are not synced first, which
 //! would cost more than everything else: `unsynced/DIGEST.RANDOM` holds the id of the boot in which
-//! it was built, and the layer is removed after a reboot. `layers/DIGEST/implicit`, if it exists,
+//! it was built, and after a reboot the layer is verified or removed. `layers/DIGEST/implicit`, if it exists,
 //! lists the directories without an archive entry, separated by NUL.
 
 mod archives;
@@ -25,15 +25,17 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::archives::{Archive, Staged};
 use super::{
-    Digest, Error,
+    Digest, Error, Settings,
     decompress::{Bounded, Budget, decompress},
     digest::{self, Hashing},
+    guarded::DiskGuardReader,
     unpack::{
         InheritedDirectories, LowerLink, Ownership, Split, StackedLayer, Unpacked, remove_tree,
         resolve_links, unpack,
     },
     uses::{UseGuard, Uses},
 };
+use crate::disk::{Ledger, Part};
 
 const IMPLICIT: &str = "implicit";
 
@@ -55,6 +57,7 @@ pub(super) struct Layers {
     bytes_max: u64,
     ownership: Ownership,
     uses: Uses,
+    ledger: Ledger,
     /// Held during a sync, so that concurrent ones do not repeat its work.
     sync_lock: std::sync::Mutex<()>,
 }
@@ -62,11 +65,18 @@ pub(super) struct Layers {
 impl Layers {
     /// Opens the layers, and removes those that are incomplete or may have been lost in a power
     /// cut.
-    pub(super) fn open(dir: &Path, bytes_max: u64, uses: Uses) -> Result<Self, Error> {
+    pub(super) fn open(settings: &Settings, uses: Uses) -> Result<Self, Error> {
+        let (dir, bytes_max) = (&settings.dir, settings.options.unpacked_bytes_max);
         let is_root = rustix::process::geteuid().is_root();
         let ownership = if is_root { Ownership::Preserved } else { Ownership::Recorded };
-        let layers =
-            Self { dir: dir.to_owned(), bytes_max, ownership, uses, sync_lock: Default::default() };
+        let layers = Self {
+            dir: dir.to_owned(),
+            bytes_max,
+            ownership,
+            uses,
+            ledger: settings.ledger.clone(),
+            sync_lock: Default::default(),
+        };
         for subdir in [layers.layers_dir(), layers.unsynced_dir(), layers.staging_dir()] {
             create_private_directory(&subdir).map_err(Error::io("create", &subdir))?;
         }
@@ -82,6 +92,20 @@ impl Layers {
     /// The unpacked size of a layer; `None` if it is absent.
     pub(super) fn size_bytes(&self, layer: &Digest) -> Option<u64> {
         read_size(&self.layers_dir().join(digest::file_name(layer)))
+    }
+
+    /// Lists all layers and plain files.
+    pub(super) fn names(&self) -> Vec<Digest> {
+        let names = list_dir(&self.layers_dir()).unwrap_or_default();
+        names.iter().filter_map(|name| digest::from_file_name(name)).collect()
+    }
+
+    /// Describes a layer or a plain file to the ledger.
+    pub(super) fn part(&self, layer: &Digest) -> Part {
+        let path = self.layers_dir().join(digest::file_name(layer));
+        // A plain file may be sparse, and have hard links in sandboxes.
+        let is_file = self.archive(layer).is_some_and(|archive| archive.is_file);
+        Part { fixed_bytes: read_size(&path).filter(|_| !is_file), path }
     }
 
     /// The length of the holes in the layer's sparse files.
@@ -244,7 +268,7 @@ impl Layers {
         fs::create_dir_all(&fs_dir).map_err(Error::io("create", &fs_dir))?;
         let subject = || format!("the layer {layer}");
         let source = decompress(packed).map_err(|error| Error::malformed(subject(), error))?;
-        let mut source = BufReader::new(source);
+        let mut source = BufReader::new(DiskGuardReader::new(source, &self.ledger, &self.dir));
         if source.fill_buf().is_ok_and(|start| start.starts_with(module::MAGIC)) {
             return write_metadata(
                 staging,
@@ -326,12 +350,11 @@ impl Layers {
             };
             if marker_boot_id != boot_id {
                 let layer = name.split('.').next().unwrap_or_default();
-                tracing::info!(
-                    layer,
-                    "removing a layer that was not synced before the last reboot"
-                );
                 // Remove the marker last: until then the layer counts as suspect.
-                if digest::from_file_name(layer).is_some() {
+                if let Some(Err(error)) =
+                    digest::from_file_name(layer).map(|name| self.rebuild(&name))
+                {
+                    tracing::info!(layer, %error, "removing a layer that was not synced before the last reboot");
                     remove_tree(&self.layers_dir().join(layer))?;
                 }
                 remove_if_exists(&marker)?;

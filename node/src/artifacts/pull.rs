@@ -171,7 +171,7 @@ impl Images {
         let _used = self.uses().acquire(layers.iter().chain([&resolved.digest]).cloned());
         let missing = layers.iter().zip(&resolved.manifest.layers);
         let missing = missing.filter(|(layer, _)| self.layers().size_bytes(layer).is_none());
-        self.reserve(missing.map(|(_, packed)| packed.size).sum()).await?;
+        self.make_room(missing.map(|(_, packed)| packed.size).sum()).await?;
         let fetched = layers
             .iter()
             .zip(&resolved.manifest.layers)

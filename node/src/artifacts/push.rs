@@ -43,12 +43,13 @@ impl Images {
         }
         self.check_base(&content, credentials).await?;
         let login = credentials.iter().find_map(|config| config.find(destination)).cloned();
-        let repository = self.clients().open(
+        let mut repository = self.clients().open(
             &self.options().registries,
             destination.registry(),
             destination,
             login,
         );
+        repository.patience = boss_base::retry::TRANSFER_PATIENCE;
         let mut layers = Vec::new();
         for layer in &content.layers {
             let upload = self.compress(&layer.digest).await?;

@@ -9,8 +9,6 @@ mod download;
 mod http;
 mod login;
 mod refusal;
-mod retry;
-mod tls;
 mod transport_error;
 mod upload;
 
@@ -30,14 +28,18 @@ use ::http::{
         ACCEPT, AUTHORIZATION, CONTENT_LENGTH, LOCATION, RANGE, USER_AGENT, WWW_AUTHENTICATE,
     },
 };
-use boss_base::{clock::Clock, tasks::Tasks};
+use boss_base::{
+    clock::Clock,
+    retry::{self, Retries},
+    tasks::Tasks,
+};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 
 pub(super) use self::http::Http;
-use self::{cache::Cache, retry::Retries, transport_error::TransportError};
+use self::{cache::Cache, transport_error::TransportError};
 use super::{
     Digest, Error, Login, Reference, digest,
     documents::{DOCUMENT_BYTES_MAX, MANIFEST_TYPES},
@@ -99,6 +101,7 @@ impl Clients {
             login,
             authorizations: Mutex::default(),
             sent_login: AtomicBool::new(false),
+            patience: Duration::ZERO,
         }
     }
 }
@@ -117,6 +120,9 @@ pub(super) struct Repository {
     /// between origins.
     authorizations: Mutex<BTreeMap<String, HeaderValue>>,
     sent_login: AtomicBool,
+    /// How long a registry that throttles is waited for. A failed pull is reported to its pod, which
+    /// has its own backoff, but nothing repeats a push.
+    pub(super) patience: Duration,
 }
 
 /// A request to the repository.
@@ -144,8 +150,10 @@ impl Repository {
     /// Resolves the name to a digest, which also proves that this caller may pull it. Uses HEAD where the registry supports
     /// it: Docker Hub counts each GET of a manifest against its pull limit.
     pub(super) async fn digest(&self) -> Result<Digest, Error> {
-        let version = self.image.version();
-        let pinned = self.image.digest();
+        self.resolve(self.image.version(), self.image.digest()).await
+    }
+
+    async fn resolve(&self, version: &str, pinned: Option<&Digest>) -> Result<Digest, Error> {
         let head = self.exchange(&manifest(Method::HEAD, version)).await?;
         match head.response.status() {
             StatusCode::OK => {
@@ -187,6 +195,7 @@ impl Repository {
             login: None,
             authorizations: Mutex::default(),
             sent_login: AtomicBool::new(false),
+            patience: Duration::ZERO,
         };
         let resolved = tokio::time::timeout(PUBLIC_CHECK_TIMEOUT, anonymous.digest()).await;
         matches!(resolved, Ok(Ok(actual)) if actual == *digest)
@@ -241,31 +250,24 @@ impl Repository {
 
     /// Authenticates and retries until the response is final.
     async fn exchange(&self, query: &RegistryRequest) -> Result<Reply, Error> {
-        let mut retries = Retries::new(Arc::clone(&self.clock));
+        let mut retries = self.retries();
         let mut challengers = BTreeSet::new();
         loop {
             let reply = match self.follow_redirects(query).await {
                 Ok(reply) => reply,
-                Err(problem) => {
-                    retries
-                        .wait(None)
-                        .await
-                        .map_err(|()| self.registry_error(problem.to_string()))?;
-                    continue;
-                }
+                Err(_) if retries.wait(None).await => continue,
+                Err(problem) => return Err(self.registry_error(problem.to_string())),
             };
             let status = reply.response.status();
             let headers = reply.response.headers().clone();
-            let is_transient = status == StatusCode::TOO_MANY_REQUESTS
-                || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED);
             if status == StatusCode::UNAUTHORIZED
                 && challengers.len() <= REDIRECTS_MAX
                 && challengers.insert(reply.origin.clone())
             {
                 self.log_in(&reply.origin, &headers).await?;
-            } else if !is_transient {
+            } else if !retry::is_transient(status) {
                 return Ok(reply);
-            } else if retries.wait(Some(&headers)).await.is_err() {
+            } else if !retries.wait(Some(&headers)).await {
                 return Err(self.response_error(reply).await);
             }
         }
@@ -312,6 +314,10 @@ impl Repository {
         }
         self.authorizations().insert(origin.to_owned(), authorization);
         Ok(())
+    }
+
+    fn retries(&self) -> Retries {
+        Retries::new(Arc::clone(&self.clock)).with_patience(self.patience)
     }
 
     fn is_registry(&self, other: &str) -> bool {

@@ -10,6 +10,7 @@ use tokio::sync::broadcast;
 use super::{
     Digest, Error, Images, Reference,
     index::{Index, Record},
+    pinned::NeededImages,
 };
 
 /// Frequent enough, because a disk takes at least minutes to fill.
@@ -60,22 +61,32 @@ impl Images {
     pub async fn remove(&self, name_or_id: &str) -> Result<Removed, Error> {
         let store = self.clone();
         let name_or_id = name_or_id.to_owned();
-        self.run_blocking("image-remove", move || store.remove_blocking(&name_or_id)).await
+        let needed = self.needed_images().await?;
+        self.run_blocking("image-remove", move || store.remove_blocking(&name_or_id, &needed)).await
     }
 
-    /// Removes all images that no container uses.
+    /// Removes all images that no pod needs.
     pub async fn prune(&self) -> Result<Removed, Error> {
         let store = self.clone();
+        let needed = self.needed_images().await?;
         let prune = move || {
-            let unused = store.list_unused(|record| record.snapshot.is_none());
+            let unused = store
+                .list_unused(|record| record.snapshot.is_none() && needed.by(record).is_none());
             store.remove_images(&unused)
         };
         self.run_blocking("image-prune", prune).await
     }
 
-    /// Spawns the task that periodically collects images between the watermarks. Must be called
-    /// after all adopted containers hold their images.
-    pub fn start_gc(&self) {
+    /// Lets the ledger remove images, and spawns the task that periodically collects them between the
+    /// watermarks. Must be called after all adopted containers hold their images. `client` tells
+    /// which images are needed by pods that have no container here.
+    pub fn start_gc(&self, client: Option<boss_client::Client>) {
+        if let Some(client) = client {
+            self.0.client.get_or_init(|| client);
+        }
+        self.ledger().add_store(self.clone());
+        // Layers that were rebuilt after a reboot are not durable yet.
+        self.spawn_sync();
         let store = self.clone();
         let tasks = &self.settings().tasks;
         let token = tasks.token();
@@ -101,7 +112,7 @@ impl Images {
         self.0.collected.subscribe()
     }
 
-    fn collect(&self, image: Digest) -> Result<(), Error> {
+    pub(super) fn collect(&self, image: Digest) -> Result<(), Error> {
         // Check again: the image may have been imported since the candidates were listed.
         let removed = self.remove_where(&[image], Record::is_collectable)?;
         if !removed.images.is_empty() {
@@ -115,7 +126,15 @@ impl Images {
     async fn collect_garbage(&self) -> Result<(), Error> {
         let store = self.clone();
         let thresholds = self.options().watermarks;
+        let is_over_limit = |bytes_max| self.cache_bytes() > bytes_max;
+        if self.usage_percent()? <= thresholds.high_percent
+            && !self.options().cache_bytes_max.is_some_and(is_over_limit)
+        {
+            return Ok(());
+        }
+        let pinned = self.hold_pinned().await;
         let collect = move || {
+            let _pinned = pinned;
             store.trim_cache()?;
             if store.usage_percent()? <= thresholds.high_percent {
                 return Ok(());
@@ -157,27 +176,10 @@ impl Images {
         layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum()
     }
 
-    /// Frees space for `bytes` by collecting unused images, or fails before anything is fetched.
-    pub(super) async fn reserve(&self, bytes: u64) -> Result<(), Error> {
-        let store = self.clone();
-        let reserve = move || {
-            let mut unused = store.list_unused(Record::is_collectable).into_iter();
-            while store.free_bytes()? < bytes {
-                let Some(image) = unused.next() else {
-                    return Err(Error::DiskFull(store.settings().dir.clone()));
-                };
-                store.collect(image)?;
-            }
-            Ok(())
-        };
-        self.run_blocking("image-reserve", reserve).await
-    }
-
-    /// Reserves space for a snapshot, with a margin: a tenant can request one at any time, and must
-    /// not cause disk pressure, which evicts pods.
-    pub(super) async fn reserve_for_snapshot(&self, bytes: u64) -> Result<(), Error> {
-        let threshold = crate::pressure::disk_threshold(&self.settings().dir);
-        self.reserve(bytes.saturating_add(threshold)).await
+    /// Makes room for `bytes`, or fails before anything is fetched.
+    pub(super) async fn make_room(&self, bytes: u64) -> Result<(), Error> {
+        let dir = &self.settings().dir;
+        self.ledger().ensure(dir, bytes).await.map_err(Error::io("write", dir))
     }
 
     /// Removes the layers that no image needs. The layers of an interrupted pull are otherwise kept
@@ -186,11 +188,11 @@ impl Images {
         let store = self.clone();
         let removed = self.run_blocking("image-rest", move || store.remove_images(&[])).await;
         if let Err(error) = removed {
-            tracing::warn!(%error, "cannot remove unused layers after a pull ran out of disk space");
+            tracing::warn!(%error, "cannot remove unused layers");
         }
     }
 
-    fn remove_blocking(&self, name_or_id: &str) -> Result<Removed, Error> {
+    fn remove_blocking(&self, name_or_id: &str, needed: &NeededImages) -> Result<Removed, Error> {
         let mut index = self.index();
         match resolve_target(&index, name_or_id)? {
             RemovalTarget::Name(name) => {
@@ -199,6 +201,12 @@ impl Images {
                 Ok(Removed { names: vec![name], ..Removed::default() })
             }
             RemovalTarget::Image(image) => {
+                if let Some(pod) = index.get(&image).and_then(|record| needed.by(record)) {
+                    return Err(Error::Needed {
+                        image: name_or_id.to_owned(),
+                        pod: pod.to_owned(),
+                    });
+                }
                 drop(index);
                 let removed = self.remove_images(&[image])?;
                 if removed.images.is_empty() {
@@ -255,11 +263,6 @@ impl Images {
     fn usage_percent(&self) -> Result<u8, Error> {
         let disk = self.disk()?;
         Ok(usage_percent(disk.f_blocks, disk.f_bfree, disk.f_bavail))
-    }
-
-    fn free_bytes(&self) -> Result<u64, Error> {
-        let disk = self.disk()?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     fn disk(&self) -> Result<rustix::fs::StatVfs, Error> {

@@ -1,8 +1,12 @@
 //! The snapshots on this node. Each is a nameless image that can only be found by the uid of its
-//! object, and that neither garbage collection nor `image rm` removes. Its record lists its layers
+//! object, and that is removed only with the servers' consent. Its record lists its layers
 //! and then its files.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+};
 
 use boss_proto::{snapshots, v1};
 
@@ -95,6 +99,34 @@ impl Images {
         self.run_blocking("snapshot-list", list).await
     }
 
+    /// Reads the snapshots back, and returns those that are intact. Shared blobs are read once.
+    pub(crate) async fn verify_snapshots(&self, uids: Vec<String>) -> Result<Vec<String>, Error> {
+        let store = self.clone();
+        let verify = move || {
+            let mut verified = BTreeSet::new();
+            let mut intact = Vec::new();
+            for uid in uids {
+                let Some(record) = store.index().get(&snapshot_digest(&uid)).cloned() else {
+                    continue;
+                };
+                for name in record.layers.iter().filter(|name| verified.insert((*name).clone())) {
+                    let used = store.uses().acquire([name.clone()]);
+                    let Some(archive) = store.layers().archive(name) else { continue };
+                    let blob = LocatedBlob { name: name.clone(), archive, used };
+                    // A damaged blob is marked, and only an error of the node ends the verification.
+                    if let Err(error @ Error::Io { .. }) =
+                        store.write_verified(&blob, &mut io::sink())
+                    {
+                        return Err(error);
+                    }
+                }
+                intact.extend(store.is_intact(&record).then_some(uid));
+            }
+            Ok(intact)
+        };
+        self.run_blocking("snapshot-verify", verify).await
+    }
+
     /// Removes the snapshots that the servers no longer need on this node, unless a sandbox uses
     /// them.
     pub(crate) async fn remove_snapshots(&self, review: v1::SnapshotReview) -> Result<(), Error> {
@@ -125,7 +157,7 @@ impl Images {
         if bytes == 0 {
             return Ok(());
         }
-        match self.reserve_for_snapshot(bytes).await {
+        match self.make_room(bytes).await {
             Err(Error::DiskFull(_)) => Err(Error::Snapshot(format!(
                 "this provider would expand the snapshot's sparse files by {bytes} bytes, which exceeds the node's free disk space: run it as a container"
             ))),

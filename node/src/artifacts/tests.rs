@@ -34,6 +34,7 @@ fn settings(dir: &Path, registries: Registries) -> Settings {
         options: Options { registries, ..Options::default() },
         tasks: Tasks::new(),
         clock: Arc::new(SystemClock),
+        ledger: crate::disk::Ledger::default(),
     }
 }
 
@@ -119,7 +120,7 @@ async fn an_image_is_removed_with_its_last_name_and_never_while_in_use() {
 }
 
 #[tokio::test]
-async fn layers_that_were_not_synced_before_a_reboot_are_removed() {
+async fn layers_that_were_not_synced_before_a_reboot_are_kept_only_if_intact() {
     let dir = tempfile::tempdir().unwrap();
     let images = open(dir.path());
     images.import(std::io::Cursor::new(docker_archive("a", &layers()[..1])), &[]).await.unwrap();
@@ -130,7 +131,12 @@ async fn layers_that_were_not_synced_before_a_reboot_are_removed() {
     // Simulate a power cut before the sync.
     let layer = images.list()[0].layers[0].parent().unwrap().file_name().unwrap().to_owned();
     let marker = format!("{}.0", layer.to_str().unwrap());
-    fs::write(dir.path().join("unsynced").join(marker), "another boot").unwrap();
+    let cut_power =
+        || fs::write(dir.path().join("unsynced").join(&marker), "another boot").unwrap();
+    cut_power();
+    assert_eq!(open(dir.path()).list().len(), 1);
+    fs::write(images.list()[0].layers[0].join("etc/motd"), "").unwrap();
+    cut_power();
     assert_eq!(open(dir.path()).list(), []);
     assert_eq!(fs::read_dir(dir.path().join("layers")).unwrap().count(), 0);
 }

@@ -9,7 +9,7 @@ use std::{
 use boss_proto::{image::COPY_PREFIX, snapshots, v1};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::{io::SyncIoBridge, sync::CancellationToken};
+use tokio_util::io::SyncIoBridge;
 
 use super::{
     Digest, Error, ImageGuard, Images, Reference,
@@ -118,8 +118,12 @@ impl Images {
         let content = resolved.content.clone().unwrap_or_default();
         let blobs = self.fetch_blobs(&content, &resolved.nodes, peers).await?;
         let store = self.clone();
+        let replaces_damaged = self.index().get(&digest).is_some();
         self.run_blocking("snapshot-put", move || store.put_snapshot(&uid, &content, &blobs))
             .await?;
+        if replaces_damaged {
+            self.remove_unused_layers().await;
+        }
         self.hold(&digest).ok_or_else(|| Error::NotFound(digest.to_string()))
     }
 
@@ -243,8 +247,8 @@ impl Images {
         if let Some(located) = self.locate(digest, spec.is_file) {
             return Ok(located);
         }
-        // Files are mostly holes, so reserve nothing for them.
-        self.reserve_for_snapshot(if spec.is_file { 0 } else { spec.bytes }).await?;
+        // Files are mostly holes, so they get their room as they are written.
+        self.make_room(if spec.is_file { 0 } else { spec.bytes }).await?;
         let mut problems = Vec::new();
         for node in nodes {
             let problem = match peers.open(node, digest.as_str()).await {
@@ -277,9 +281,8 @@ impl Images {
             let BlobSpec { digest, is_file, is_public, .. } = spec;
             let (name, _used) = store.reserve_name(&digest, is_file, is_public)?;
             let subject = || format!("the blob {digest}");
-            let source =
-                DiskGuardReader::new(source, &store.settings().dir, CancellationToken::new());
             if is_file {
+                let source = DiskGuardReader::new(source, store.ledger(), &store.settings().dir);
                 let staged = store.layers().stage_file()?;
                 staged.write_file(source).map_err(Error::io("write", &store.settings().dir))?;
                 let actual = staged.seal()?.digest;

@@ -40,7 +40,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "providers.process.ended_logs_mib",
-        "total size of the logs of terminated pods, in MiB; the oldest are deleted first; default 1024, 0 means no limit",
+        "total size of the logs of terminated pods, in MiB; the namespace with most loses its oldest first; default 1024, 0 means no limit",
     ),
     (
         "providers.process.user",

@@ -28,7 +28,7 @@ use boss_proto::{
 use boss_sandbox::{
     SandboxId, Spec, Workload,
     cgroup::Freezer,
-    checkpoint::{self, Checkpoint, Purpose, SaveRequest},
+    checkpoint::{self, Checkpoint, Purpose},
     container::{self, FILES, RootFs, UPPER, WORK},
     copy::{self, Operation},
     disk_usage::DiskUsage,
@@ -273,8 +273,7 @@ impl Provider for ContainerProvider {
             let criu = checkpoints::require(&self.criu, Reason::CheckpointFailed).await?;
             let checkpoint = Checkpoint::at(dir.join(checkpoint::SNAPSHOT));
             let purpose = Purpose::Snapshot { thaws };
-            let request =
-                SaveRequest { criu, checkpoint: checkpoint.clone(), freezer, purpose, pod: None };
+            let request = checkpoints::request(criu, checkpoint.clone(), freezer, purpose);
             checkpoints::save(dir, request).await?;
             checkpoints::store(checkpoint, capture_target).await
         })
@@ -294,8 +293,7 @@ impl Provider for ContainerProvider {
             let freezer = freezer.ok_or_else(|| Error::hibernation_unsupported(NAME))?;
             let checkpoint = Checkpoint::of_pod(dir);
             let purpose = Purpose::Hibernation;
-            checkpoints::save(dir, SaveRequest { criu, checkpoint, freezer, purpose, pod: None })
-                .await
+            checkpoints::save(dir, checkpoints::request(criu, checkpoint, freezer, purpose)).await
         })
     }
 

@@ -2,6 +2,7 @@
 //! its own monitor. Prepares, starts, stops and removes sandboxes, and adopts those of a previous
 //! agent. The provider-specific parts are behind [`Provider`].
 
+mod checkpoint_size;
 mod ended_logs;
 mod hibernation;
 mod orphaned;
@@ -67,6 +68,8 @@ pub struct Settings {
     pub tasks_max: u64,
     /// The total size limit for the logs of all exited sandboxes, across providers.
     pub ended_logs: EndedLogs,
+    /// Grants the disk space for checkpoints.
+    pub ledger: crate::disk::Ledger,
     /// Where the usage of removed sandboxes is kept for accounting; `None` discards it.
     pub usage_dir: Option<PathBuf>,
     /// The time source.
@@ -288,6 +291,8 @@ impl Monitored {
             let thaws = !self.is_marked_suspended(id);
             let files = super::inodes::find(self.checkpoint_processes(id)).await;
             capture_target.inodes_in_use = boss_sandbox::inodes::describe(&files);
+            let bytes = super::checkpoint_size(self, std::slice::from_ref(id)).await;
+            let _reserved = capture_target.reserve(bytes).await?;
             self.provider.capture_memory(&dir, freezer, thaws, capture_target).await?;
         }
         self.provider.capture(&plan, &dir, capture_target).await
@@ -439,6 +444,11 @@ impl Runtime for Monitored {
         let plan = self.read_plan(id).ok().flatten().filter(|_| uses_criu);
         let group = plan.and_then(|plan| plan.cgroups.into_iter().next());
         group.map(|group| boss_sandbox::cgroup::members(&group.dir)).unwrap_or_default()
+    }
+
+    fn checkpoint_bytes(&self, id: &SandboxId) -> u64 {
+        let groups = self.read_plan(id).ok().flatten().map(|plan| plan.cgroups).unwrap_or_default();
+        checkpoint_size::estimate(&groups, &self.settings.root)
     }
 
     fn import<'a>(&'a self, spec: &'a Spec, from: &'a Path) -> BoxFuture<'a, Result<(), Error>> {

@@ -62,10 +62,6 @@ use crate::{
 
 /// The subdirectory of a sandbox's directory that holds its writable disk.
 const LAYER: &str = "disks";
-/// The root file system cache, in the node's state directory.
-const IMAGES: &str = "vm-images";
-/// The cache of downloaded disk images, in the node's state directory.
-const DOWNLOADS: &str = "vm-disks";
 
 /// The number of starts after which an image gets its own warm guest. Creating the guest costs a
 /// boot and 100 MiB of disk, and breaks even after about this many starts.
@@ -83,6 +79,7 @@ pub(super) struct VmProvider {
     images: PathBuf,
     downloads: Downloads,
     store: Option<Images>,
+    ledger: crate::disk::Ledger,
     /// The image with the kernel, if one is configured and has been pulled.
     kernel: OnceCell<ImageGuard>,
     /// The host capabilities that the latest self-test detected.
@@ -101,12 +98,13 @@ impl VmProvider {
             machine_type,
             config: config.clone(),
             program: options.program.clone(),
-            images: options.state_dir.join(IMAGES),
+            images: options.state_dir.join(super::converted::VM_IMAGES),
             downloads: Downloads {
-                dir: options.state_dir.join(DOWNLOADS),
+                dir: options.state_dir.join(super::converted::VM_DISKS),
                 program: options.program.clone(),
             },
             store: options.images.clone(),
+            ledger: options.images.as_ref().map(Images::ledger).cloned().unwrap_or_default(),
             kernel: OnceCell::new(),
             host: Mutex::default(),
             created_at: SystemClock.monotonic(),
@@ -229,6 +227,7 @@ impl VmProvider {
                 artifact: &artifact,
                 namespace: &spec.namespace,
                 bytes_max: disk_bytes,
+                ledger: &self.ledger,
             };
             node_path = Some(self.downloads.link(request, resources, dir).await?);
         }
@@ -277,8 +276,14 @@ impl VmProvider {
             let capabilities = vm_support::capability_mask(&container.security);
             job.exports_modules =
                 capabilities.is_ok_and(|bits| bits & DRIVER_CAPABILITIES.bits() != 0);
+            let reserved = match image.filter(|_| job.packs_root()) {
+                Some(image) => Some(self.ledger.reserve(dir, image.size_bytes).await),
+                None => None,
+            };
+            let reserved = reserved.transpose().map_err(create_failed)?;
             let Prepared { mut host, warm, mounted, modules } =
                 job.run(&self.program).await.map_err(create_failed)?;
+            drop(reserved);
             // The snapshot may be from before KVM worked on this node.
             let emulated = Host { accelerator: Accelerator::Emulation, ..host.clone() };
             let may_emulate = self.config.accelerator.is_none() && !container.needs_kvm;
@@ -499,7 +504,7 @@ impl Provider for VmProvider {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
             let saved = async {
-                control::send_request(dir, &Request::Suspend).await?;
+                self.write_memory(dir).await?;
                 checkpoint::save(dir).await
             };
             let failed =
@@ -539,10 +544,25 @@ impl Provider for VmProvider {
     }
 }
 
+impl VmProvider {
+    /// Suspends the guest to disk. QEMU cannot be stopped when the disk fills up.
+    async fn write_memory(&self, dir: &Path) -> io::Result<()> {
+        let machine: Option<helper::Machine> = boss_sandbox::files::read(dir, helper::MACHINE)?;
+        let is_written = boss_vm::shim::suspended_guest(dir).memory.exists();
+        let _reserved = match machine.filter(|_| !is_written) {
+            Some(machine) => {
+                Some(self.ledger.reserve(dir, machine.plan.shape.memory_mib << 20).await?)
+            }
+            None => None,
+        };
+        control::send_request(dir, &Request::Suspend).await.map(drop)
+    }
+}
+
 impl Suspend for VmProvider {
     fn suspend<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
-            control::send_request(dir, &Request::Suspend).await.map_err(suspend_failed)?;
+            self.write_memory(dir).await.map_err(suspend_failed)?;
             // With a checkpoint, the guest survives a reboot. A resume does not wait for the disk.
             if let Ok(checkpoint) = checkpoint::save(dir).await {
                 let synced = [dir.to_owned(), checkpoint.dir().to_owned()];

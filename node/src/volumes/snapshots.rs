@@ -20,10 +20,9 @@ use prost::Message;
 use rustix::io::Errno;
 
 use super::removal;
+use crate::disk::Ledger;
 
 const STATE_FILE: &str = "state";
-/// Snapshots leave a twentieth of the disk to pods, but no more than this.
-const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
 /// What the node knows about the directory of a snapshot, or about a staging directory.
 #[derive(Clone, PartialEq, Message)]
@@ -59,11 +58,16 @@ pub(crate) struct SnapshotStore {
     root: PathBuf,
     claim_staging: PathBuf,
     state_lock: Mutex<()>,
+    ledger: Ledger,
 }
 
 impl SnapshotStore {
-    pub(super) fn new(root: PathBuf, claim_staging: PathBuf) -> Self {
-        Self { root, claim_staging, state_lock: Mutex::default() }
+    pub(super) fn new(root: PathBuf, claim_staging: PathBuf, ledger: Ledger) -> Self {
+        Self { root, claim_staging, state_lock: Mutex::default(), ledger }
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     /// The directory with every blob that this node has.
@@ -127,13 +131,27 @@ impl SnapshotStore {
     pub(crate) fn put(&self, dir: &Path, id: BlobId, blob: &[u8]) -> io::Result<()> {
         let partial = dir.join(format!("{id}.partial"));
         let path = dir.join(id.to_string());
-        write_file(&partial, blob)?.sync_all()?;
+        self.write_file(&partial, blob)?.sync_all()?;
         fs::rename(partial, &path)?;
         create_private_directory(&self.blobs())?;
         match fs::hard_link(path, self.blobs().join(id.to_string())) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             linked => linked,
         }
+    }
+
+    /// Writes a blob into a temporary directory, without syncing it.
+    pub(crate) fn put_temporary(&self, dir: &Path, id: BlobId, blob: &[u8]) -> io::Result<()> {
+        let partial = dir.join(format!("{id}.partial"));
+        self.write_file(&partial, blob)?;
+        fs::rename(partial, dir.join(id.to_string()))
+    }
+
+    fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<File> {
+        self.ledger.ensure_blocking(path, bytes.len())?;
+        let mut file = File::create(path)?;
+        file.write_all(bytes)?;
+        Ok(file)
     }
 
     /// Removes the blobs that a snapshot does not need, and marks it as complete.
@@ -237,11 +255,6 @@ impl Scratch {
         create_private_directory(&path)?;
         Ok(Self(path))
     }
-
-    /// Writes a blob without syncing it.
-    pub(crate) fn put(&self, id: BlobId, blob: &[u8]) -> io::Result<()> {
-        write_file(&self.0.join(id.to_string()), blob).map(drop)
-    }
 }
 
 impl Drop for Scratch {
@@ -250,21 +263,6 @@ impl Drop for Scratch {
             tracing::warn!(%error, path = %self.0.display(), "cannot remove temporary files");
         }
     }
-}
-
-/// Fails as on a full disk if little space is left on the file system of `dir`.
-pub(crate) fn check_free_space(dir: &Path, bytes: usize) -> io::Result<()> {
-    let stat = rustix::fs::statvfs(dir)?;
-    let reserve = (stat.f_blocks * stat.f_frsize / 20).min(RESERVE_BYTES_MAX);
-    let is_full = stat.f_bavail * stat.f_frsize < reserve + bytes as u64;
-    if is_full { Err(Errno::NOSPC.into()) } else { Ok(()) }
-}
-
-fn write_file(path: &Path, bytes: &[u8]) -> io::Result<File> {
-    check_free_space(path.parent().unwrap_or(path), bytes.len())?;
-    let mut file = File::create(path)?;
-    file.write_all(bytes)?;
-    Ok(file)
 }
 
 fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {

@@ -317,7 +317,7 @@ impl ClaimStore {
         paths.iter().try_for_each(|path| removal::remove(&path.with_extension(ERASED_EXTENSION)))
     }
 
-    fn path_of(&self, entry: &Entry) -> PathBuf {
+    pub(crate) fn path_of(&self, entry: &Entry) -> PathBuf {
         if entry.is_trashed { self.trash_path(&entry.id) } else { self.directory(&entry.id) }
     }
 

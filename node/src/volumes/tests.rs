@@ -25,7 +25,7 @@ impl Drop for Fixture {
 fn fixture() -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let id = dir.path().file_name().unwrap().to_string_lossy().into_owned();
-    let volumes = Volumes::new(dir.path().join("volumes"), &id);
+    let volumes = Volumes::new(dir.path().join("volumes"), &id, Ledger::default());
     let metadata = Some(ObjectMeta { uid: "c1".to_owned(), ..ObjectMeta::default() });
     let claim = PersistentVolumeClaim { metadata, ..PersistentVolumeClaim::default() };
     volumes.claims().provision(&claim, true).unwrap();
@@ -113,7 +113,7 @@ fn volumes_of_pods_deleted_while_the_agent_was_down_are_swept() {
     });
     // Simulate an agent restart.
     let id = env.dir.path().file_name().unwrap().to_string_lossy().into_owned();
-    let restarted = Volumes::new(env.dir.path().join("volumes"), &id);
+    let restarted = Volumes::new(env.dir.path().join("volumes"), &id, Ledger::default());
     restarted.sweep(&[Uid::from("stays")].into()).unwrap();
     assert!(existing_volume.exists() && !deleted.exists());
 }
@@ -203,7 +203,7 @@ fn claim_files_and_their_modes_outlive_pods_and_agents() {
 
     env.volumes.remove(&Uid::from("u1")).unwrap();
     let id = env.volumes.id().to_owned();
-    let restarted = Volumes::new(env.dir.path().join("volumes"), &id);
+    let restarted = Volumes::new(env.dir.path().join("volumes"), &id, Ledger::default());
     restarted.sweep(&BTreeSet::new()).unwrap();
     assert_eq!(restarted.put(&Uid::from("u2"), "other", &content, None).unwrap(), dir);
     assert_eq!((text(&dir, "kept"), mode(&dir)), ("kept".to_owned(), 0o700));

@@ -1,7 +1,7 @@
 //! The provider conformance suite, run against the real back end of each provider. Cases are
 //! grouped, and a provider's declared capabilities decide which groups it must pass.
 
-mod caller;
+pub(crate) mod caller;
 mod declarations;
 mod exec;
 mod exits;

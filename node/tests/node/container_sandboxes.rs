@@ -14,17 +14,17 @@ mod privileges;
 mod rootless;
 mod volumes;
 
-use std::{io, os::fd::AsFd, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use boss_node::runtime::{Runtime, SandboxStore};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     container::Container,
-    control::{Connection, Report, Request, legacy::Program},
     files::{self, ExitKind, Running, State},
     logs::reader::LogReader,
 };
 
+use crate::conformance::caller::{run as run_command, shell};
 use crate::support::{
     container_node::{self, provider, script, spec},
     harness::Harness,
@@ -65,15 +65,8 @@ async fn start_until_ready(runtime: &Harness, spec: &Spec) {
 
 /// Runs a script in a running container, as `exec` does, and returns its output.
 async fn exec(runtime: &Harness, id: &SandboxId, text: &str) -> String {
-    let (input, _) = io::pipe().unwrap();
-    let (mut reader, output) = io::pipe().unwrap();
-    let args = vec!["-c".to_owned(), text.to_owned()];
-    let request = Request::run(Program { program: "sh".to_owned(), args, ..Program::default() });
-    let mut monitor = Connection::open(&runtime.dir(id)).await.unwrap();
-    monitor.send_with(&request, &[input.as_fd(), output.as_fd(), output.as_fd()]).await.unwrap();
-    drop(output);
-    while !matches!(monitor.next().await.unwrap().unwrap(), Report::Ran(_)) {}
-    io::read_to_string(&mut reader).unwrap()
+    let (_, caller) = run_command(&*runtime.guest(id), shell(&format!("exec 2>&1; {text}"))).await;
+    caller.text()
 }
 
 /// Returns the container's main process, or `None` if it has exited.

@@ -108,7 +108,7 @@ impl TestEngine {
         let volumes = PodVolumes::start(volumes::Settings {
             client: client.clone(),
             accounts: accounts.clone(),
-            volumes: Volumes::new(dir.path().join("volumes"), "test"),
+            volumes: Volumes::new(dir.path().join("volumes"), "test", Default::default()),
             trash_retention: Duration::ZERO,
             node: node.clone(),
             host_ip: String::new(),

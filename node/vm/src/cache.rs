@@ -40,7 +40,7 @@ impl Cache {
         key: &str,
         create: impl AsyncFnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<PathBuf> {
-        let entry = self.0.join(format!("{kind}-{}", hash(key)));
+        let entry = self.path(kind, key);
         if touch(&entry).is_ok() {
             return Ok(entry);
         }
@@ -57,6 +57,16 @@ impl Cache {
         let created = create(&staged).await.and_then(|()| fs::rename(&staged, &entry));
         let _ = fs::remove_dir_all(&staged);
         created.map(|()| entry)
+    }
+
+    /// Whether [`Self::entry`] would find the entry.
+    #[must_use]
+    pub fn contains(&self, kind: &str, key: &str) -> bool {
+        self.path(kind, key).exists()
+    }
+
+    fn path(&self, kind: &str, key: &str) -> PathBuf {
+        self.0.join(format!("{kind}-{}", hash(key)))
     }
 
     /// Removes the least recently used entries if there are too many.

@@ -60,6 +60,7 @@ const USER_MAPS: &[&str] = &[
     "data",
     "binaryData",
     "stringData",
+    "cacheMounts",
     "hard",
     "used",
     "parameters",

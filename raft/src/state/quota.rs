@@ -6,18 +6,23 @@
 
 mod measure;
 mod resources;
+mod shared;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use boss_proto::{
     key::Key,
     kind::Kind,
+    quantity::Bytes,
     v1::{self, ResourceQuotaStatus, object::Body},
 };
 use rpds::HashTrieMapSync;
 
-use self::measure::{has_same_usage, measure, missing_field};
 pub use self::resources::{QuotaResource, UnknownQuotaResource};
+use self::{
+    measure::{Measure, has_same_usage, measure, missing_field},
+    shared::SharedData,
+};
 use super::{
     outcome::Rejection,
     record::Record,
@@ -34,17 +39,22 @@ struct QuotaLimits {
     custom: BTreeMap<String, u64>,
 }
 
-/// The usage and quotas of all namespaces. Cloning costs two reference counts.
+/// The usage and quotas of all namespaces. Cloning costs a few reference counts.
 #[derive(Debug, Clone)]
 pub(super) struct QuotaLedger {
     used: HashTrieMapSync<String, BTreeMap<QuotaResource, u128>>,
     /// The quotas of each namespace, ordered by name.
     quotas: HashTrieMapSync<String, Arc<BTreeMap<String, QuotaLimits>>>,
+    shared: SharedData,
 }
 
 impl Default for QuotaLedger {
     fn default() -> Self {
-        Self { used: HashTrieMapSync::new_sync(), quotas: HashTrieMapSync::new_sync() }
+        Self {
+            used: HashTrieMapSync::new_sync(),
+            quotas: HashTrieMapSync::new_sync(),
+            shared: SharedData::default(),
+        }
     }
 }
 
@@ -61,6 +71,9 @@ pub(super) struct ObjectChange<'a> {
 impl QuotaLedger {
     /// Updates the usage for a change of the object under `key`.
     pub(super) fn change(&mut self, key: &Key, before: Option<&Record>, after: Option<&Record>) {
+        if key.kind == Kind::Node {
+            return self.change_cache_mounts(before, after);
+        }
         if key.namespace.is_empty() {
             return;
         }
@@ -69,11 +82,39 @@ impl QuotaLedger {
         }
         let before = before.map(|record| &*record.object);
         let after = after.map(|record| &*record.object);
-        if has_same_usage(before, after) {
+        self.shared.change(&key.namespace, before, after);
+        if !has_same_usage(before, after) {
+            let [before, after] = [before, after].map(|object| object.map(measure));
+            self.change_usage(
+                &key.namespace,
+                before.unwrap_or_default(),
+                after.unwrap_or_default(),
+            );
+        }
+    }
+
+    /// Cache mounts are no objects, so each node reports those of all namespaces.
+    fn change_cache_mounts(&mut self, before: Option<&Record>, after: Option<&Record>) {
+        let [before, after] =
+            [before, after].map(|record| Some(&record?.node()?.status.as_ref()?.cache_mounts));
+        if before == after {
             return;
         }
-        let mut used = self.used.get(&key.namespace).cloned().unwrap_or_default();
-        for (resource, amount) in before.map(measure).unwrap_or_default() {
+        let measure = |size: &String| {
+            let bytes = size.parse::<Bytes>().ok().filter(|Bytes(bytes)| *bytes > 0);
+            Vec::from_iter(bytes.map(|Bytes(bytes)| (QuotaResource::CacheMountStorage, bytes)))
+        };
+        for (namespace, size) in before.into_iter().flatten() {
+            self.change_usage(namespace, measure(size), Measure::new());
+        }
+        for (namespace, size) in after.into_iter().flatten() {
+            self.change_usage(namespace, Measure::new(), measure(size));
+        }
+    }
+
+    fn change_usage(&mut self, namespace: &str, before: Measure, after: Measure) {
+        let mut used = self.used.get(namespace).cloned().unwrap_or_default();
+        for (resource, amount) in before {
             let remaining =
                 used.get(&resource).copied().unwrap_or_default().saturating_sub(u128::from(amount));
             if remaining == 0 {
@@ -82,13 +123,13 @@ impl QuotaLedger {
                 used.insert(resource, remaining);
             }
         }
-        for (resource, amount) in after.map(measure).unwrap_or_default() {
+        for (resource, amount) in after {
             *used.entry(resource).or_default() += u128::from(amount);
         }
         if used.is_empty() {
-            self.used.remove_mut(&key.namespace);
+            self.used.remove_mut(namespace);
         } else {
-            self.used.insert_mut(key.namespace.clone(), used);
+            self.used.insert_mut(namespace.to_owned(), used);
         }
     }
 
@@ -110,7 +151,27 @@ impl QuotaLedger {
 
     /// The amount of a resource that the namespace uses.
     pub(super) fn used(&self, namespace: &str, resource: QuotaResource) -> u128 {
-        self.used.get(namespace).and_then(|used| used.get(&resource)).copied().unwrap_or_default()
+        let sum = self.used.get(namespace).and_then(|used| used.get(&resource));
+        let sum = sum.copied().unwrap_or_default();
+        // Only statuses add to this resource, and apply checks no quota for them. So servers that
+        // count shared data again still agree on every outcome.
+        match resource {
+            QuotaResource::SnapshotStorage => {
+                sum.saturating_sub(self.shared.duplicate_bytes(namespace))
+            }
+            _ => sum,
+        }
+    }
+
+    /// The lowest limit that a quota of the namespace sets for a resource.
+    pub(super) fn limit(&self, namespace: &str, resource: QuotaResource) -> Option<u64> {
+        let limits = self.quotas.get(namespace)?.values().flat_map(|rule| &rule.hard);
+        limits.filter(|(limited, _)| *limited == resource).map(|(_, hard)| *hard).min()
+    }
+
+    /// Whether the blob counts toward the namespace's quota already.
+    pub(super) fn has_blob(&self, namespace: &str, blob: &v1::StoredBlob) -> bool {
+        self.shared.has_blob(namespace, blob)
     }
 
     /// Checks that a set of simultaneous changes increases no usage beyond a quota of the

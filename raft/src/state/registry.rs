@@ -300,6 +300,25 @@ impl Registry {
         self.ledger.used(namespace, resource)
     }
 
+    /// The lowest limit that a quota of the namespace sets for a resource.
+    #[must_use]
+    pub fn quota_limit(&self, namespace: &str, resource: QuotaResource) -> Option<u64> {
+        self.ledger.limit(namespace, resource)
+    }
+
+    /// What is left of that limit.
+    #[must_use]
+    pub fn quota_left(&self, namespace: &str, resource: QuotaResource) -> Option<u64> {
+        let used = u64::try_from(self.quota_usage(namespace, resource)).unwrap_or(u64::MAX);
+        Some(self.quota_limit(namespace, resource)?.saturating_sub(used))
+    }
+
+    /// Whether a blob counts toward the namespace's `snapshots.storage` already.
+    #[must_use]
+    pub fn is_blob_counted(&self, namespace: &str, blob: &boss_proto::v1::StoredBlob) -> bool {
+        self.ledger.has_blob(namespace, blob)
+    }
+
     /// A quota with its current usage in the status, or `None` for other kinds.
     #[must_use]
     pub fn quota_with_status(&self, record: &Record) -> Option<Record> {

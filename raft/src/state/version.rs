@@ -106,6 +106,10 @@ const IMAGE_VOLUMES: ApplyVersion = ApplyVersion(12);
 /// frees its requests, and a claim can be bound to another node.
 pub(super) const HIBERNATION: ApplyVersion = ApplyVersion(13);
 
+/// Since this version the progress of hibernations, restores and moves of claims is in status
+/// fields, and statuses have the sizes that storage quotas count.
+const STORAGE_LEDGER: ApplyVersion = ApplyVersion(14);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -114,7 +118,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = HIBERNATION;
+    pub const NEWEST: Self = STORAGE_LEDGER;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -135,6 +139,8 @@ impl ApplyVersion {
     pub const WITH_IMAGE_VOLUMES: Self = IMAGE_VOLUMES;
     /// The first version with hibernation, moves and storage snapshots.
     pub const WITH_HIBERNATION: Self = HIBERNATION;
+    /// The first version with typed progress, and with quotas for checkpoints and cache mounts.
+    pub const WITH_STORAGE_LEDGER: Self = STORAGE_LEDGER;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

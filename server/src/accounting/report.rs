@@ -29,8 +29,8 @@ pub(crate) fn report(
     let pages = view.list(Kind::UsageRecord, None).filter(|page| {
         matches!(Table::of(page), Some(Table::Day(start) | Table::Hour(start)) if period.contains(&start))
     });
-    // The amounts and the stored bytes, by name and by whether the namespace is deleted.
-    let mut sums: BTreeMap<(&str, bool), (UsageAmounts, u64)> = BTreeMap::new();
+    // The amounts and the stored bytes of each column, by name and by whether the namespace is deleted.
+    let mut sums: BTreeMap<(&str, bool), (UsageAmounts, [u64; 3])> = BTreeMap::new();
     for total in pages.filter_map(|page| spec(page)).flat_map(|page| &page.totals) {
         let name = total.namespace.as_str();
         if namespace.is_none_or(|requested| requested == name) {
@@ -40,8 +40,8 @@ pub(crate) fn report(
             accounting::add(amounts, total.amounts.unwrap_or_default());
         }
     }
-    for (record, bytes) in storage::objects(view, namespace) {
-        let (_, stored) = sums.entry((record.key.namespace.as_str(), false)).or_default();
+    for storage::Stored { namespace, column, bytes, .. } in storage::list(view, namespace) {
+        let stored = &mut sums.entry((namespace, false)).or_default().1[column as usize];
         *stored = stored.saturating_add(bytes);
     }
     if sums.len() > ITEMS_MAX {
@@ -52,14 +52,18 @@ pub(crate) fn report(
             "request a shorter period, or one namespace",
         ));
     }
-    let items = sums.into_iter().map(|((name, deleted), (amounts, stored_bytes))| NamespaceUsage {
+    let items = sums.into_iter().map(|((name, deleted), (amounts, stored))| NamespaceUsage {
         namespace: name.to_owned(),
         deleted,
         starts: amounts.starts,
         cpu_seconds: amounts.cpu_micros as f64 / 1e6,
         memory_gib_hours: amounts.memory_kib_seconds as f64 / KIB_SECONDS_PER_GIB_HOUR,
         storage_gib_hours: amounts.storage_kib_seconds as f64 / KIB_SECONDS_PER_GIB_HOUR,
-        stored_bytes,
+        stored_bytes: stored[storage::Column::Storage as usize],
+        checkpoint_gib_hours: amounts.checkpoint_kib_seconds as f64 / KIB_SECONDS_PER_GIB_HOUR,
+        checkpoint_bytes: stored[storage::Column::Checkpoints as usize],
+        cache_mount_gib_hours: amounts.cache_mount_kib_seconds as f64 / KIB_SECONDS_PER_GIB_HOUR,
+        cache_mount_bytes: stored[storage::Column::CacheMounts as usize],
     });
     Ok(UsageReport {
         since: Some(lifetime::timestamp(period.start * 1_000)),

@@ -1,17 +1,83 @@
 //! Finds what namespaces store. The sizes are those that quotas count.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use boss_proto::{kind::Kind, quantity::Bytes, v1::object::Body};
-use boss_raft::state::{Record, View};
+use boss_raft::state::{Record, View, quota::QuotaResource};
 
-/// Returns the objects that occupy storage in one namespace or in all, with their sizes in bytes.
-pub(super) fn objects<'a>(view: &'a View, namespace: Option<&str>) -> Vec<(&'a Arc<Record>, u64)> {
-    [Kind::PersistentVolumeClaim, Kind::PodSnapshot, Kind::BuildCacheEntry]
-        .into_iter()
-        .flat_map(|kind| view.list(kind, namespace))
-        .filter_map(|record| Some((record, size(record)?)))
-        .collect()
+use super::created_at;
+
+/// A column of the usage report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Column {
+    /// Claims, snapshots and the build cache.
+    Storage,
+    Checkpoints,
+    CacheMounts,
+}
+
+/// Data that a namespace stores.
+pub(super) struct Stored<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) column: Column,
+    pub(super) bytes: u64,
+    /// A time before which the data did not exist.
+    pub(super) since: u64,
+}
+
+/// Returns the data of one namespace or of all.
+pub(super) fn list<'a>(view: &'a View, namespace: Option<&str>) -> Vec<Stored<'a>> {
+    let used = |namespace: &str, resource| {
+        u64::try_from(view.quota_usage(namespace, resource)).unwrap_or(u64::MAX)
+    };
+    let kinds = [
+        Kind::PersistentVolumeClaim,
+        Kind::PodSnapshot,
+        Kind::StorageSnapshot,
+        Kind::BuildCacheEntry,
+    ];
+    let mut records: Vec<_> =
+        kinds.into_iter().flat_map(|kind| view.list(kind, namespace)).collect();
+    // Shared data belongs to the oldest snapshots.
+    records.sort_by_key(|record| created_at(record));
+    let mut unassigned: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut stored = Vec::new();
+    for record in records {
+        let namespace = &*record.key.namespace;
+        let mut bytes = size(record).unwrap_or(0);
+        if matches!(record.kind(), Kind::PodSnapshot | Kind::StorageSnapshot) {
+            let left = unassigned
+                .entry(namespace)
+                .or_insert_with(|| used(namespace, QuotaResource::SnapshotStorage));
+            bytes = bytes.min(*left);
+            *left -= bytes;
+        }
+        stored.push(Stored {
+            namespace,
+            column: Column::Storage,
+            bytes,
+            since: created_at(record),
+        });
+    }
+    for record in view
+        .list(Kind::Namespace, None)
+        .filter(|record| namespace.is_none_or(|name| record.key.name == name))
+    {
+        let namespace = &*record.key.name;
+        for (column, resource) in [
+            (Column::Checkpoints, QuotaResource::CheckpointStorage),
+            (Column::CacheMounts, QuotaResource::CacheMountStorage),
+        ] {
+            stored.push(Stored {
+                namespace,
+                column,
+                bytes: used(namespace, resource),
+                since: created_at(record),
+            });
+        }
+    }
+    stored.retain(|stored| stored.bytes > 0);
+    stored
 }
 
 fn size(record: &Record) -> Option<u64> {
@@ -20,9 +86,13 @@ fn size(record: &Record) -> Option<u64> {
             &claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.storage
         }
         Body::PodSnapshot(snapshot) => &snapshot.status.as_ref()?.size,
+        Body::StorageSnapshot(snapshot)
+            if boss_proto::storage_snapshots::target_node(snapshot).is_none() =>
+        {
+            &snapshot.status.as_ref()?.size
+        }
         Body::BuildCacheEntry(entry) => &entry.spec.as_ref()?.size,
         _ => return None,
     };
-    let Bytes(bytes) = quantity.parse().ok()?;
-    (bytes > 0).then_some(bytes)
+    quantity.parse().ok().map(|Bytes(bytes)| bytes)
 }

@@ -72,8 +72,8 @@ pub(crate) fn record_batches(
 /// Adds storage from its cursor up to `now` or the end of that hour. Without a cursor it starts at
 /// `first`. Returns no changes once it has caught up, or if nothing is stored.
 pub(crate) fn record_storage(view: &View, first: u64, now: u64) -> Vec<Change> {
-    let objects = storage::objects(view, None);
-    let oldest = objects.iter().map(|(record, _)| created_at(record)).min().unwrap_or(now);
+    let objects = storage::list(view, None);
+    let oldest = objects.iter().map(|stored| stored.since).min().unwrap_or(now);
     let mut cursors = cursors(view);
     let recorded = cursors.get(STORAGE).map_or(first, |cursor| cursor.unix_seconds);
     let from = recorded.max(oldest).max(now.saturating_sub(LATE_SECONDS_MAX));
@@ -82,11 +82,13 @@ pub(crate) fn record_storage(view: &View, first: u64, now: u64) -> Vec<Change> {
         return Vec::new();
     }
     let mut totals = Totals::read(view, Table::Hour(hour_start(from)));
-    for (record, bytes) in objects {
-        let seconds = to.saturating_sub(from.max(created_at(record)));
-        let storage_kib_seconds = bytes.div_ceil(1024).saturating_mul(seconds);
-        let amounts = UsageAmounts { storage_kib_seconds, ..UsageAmounts::default() };
-        let namespace = &record.key.namespace;
+    for storage::Stored { namespace, column, bytes, since } in objects {
+        let mut amounts = UsageAmounts::default();
+        *match column {
+            storage::Column::Storage => &mut amounts.storage_kib_seconds,
+            storage::Column::Checkpoints => &mut amounts.checkpoint_kib_seconds,
+            storage::Column::CacheMounts => &mut amounts.cache_mount_kib_seconds,
+        } = bytes.div_ceil(1024).saturating_mul(to.saturating_sub(from.max(since)));
         totals.add(namespace, namespace_uid(view, namespace, to), amounts);
     }
     cursors.insert(STORAGE.to_owned(), UsageCursor { unix_seconds: to, ..UsageCursor::default() });

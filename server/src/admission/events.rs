@@ -20,6 +20,7 @@ const SERVER_SOURCES: &[&str] = &[
     "event-retention",
     "evictions",
     "failing-nodes",
+    "failure-conditions",
     "fast-sandbox-pools",
     "fast-sandboxes",
     "garbage-collector",

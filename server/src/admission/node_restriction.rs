@@ -105,7 +105,7 @@ pub(super) fn check_delete(
     }
 }
 
-/// Rejects events about other nodes and their pods, because readers would trust them.
+/// Rejects events about other nodes and their pods and claims, because readers would trust them.
 fn check_event(node: &NodeName, view: &View, event: &v1::Event) -> Result<(), Refusal> {
     let metadata = event.metadata.clone().unwrap_or_default();
     if !metadata.finalizers.is_empty() || !metadata.owner_references.is_empty() {
@@ -134,6 +134,14 @@ fn check_event(node: &NodeName, view: &View, event: &v1::Event) -> Result<(), Re
                 // The pod may have been deleted before the agent reports the event.
                 _ => Ok(()),
             }
+        }
+        Ok(Kind::PersistentVolumeClaim)
+            if involved.namespace == metadata.namespace
+                && view
+                    .claim(&involved.namespace, &involved.name)
+                    .is_some_and(|claim| claim.assigned_node().as_ref() == Some(node)) =>
+        {
+            Ok(())
         }
         _ => Err(forbidden(
             node,

@@ -10,7 +10,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     references,
-    snapshots::{self, REPLICAS_MAX},
+    snapshots::{self, Phase, REPLICAS_MAX},
     v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec},
 };
 use boss_raft::{
@@ -19,6 +19,10 @@ use boss_raft::{
 };
 
 use super::{AdmissionContext, Refusal, Report, check_exec};
+use crate::{
+    controllers::workloads::snapshots::stored::Placement,
+    uses::{Use, Uses},
+};
 
 impl AdmissionContext<'_> {
     /// Rejects snapshot images in a pod or template until all servers support them.
@@ -176,27 +180,31 @@ impl AdmissionContext<'_> {
         Ok(())
     }
 
-    /// Rejects the deletion of a snapshot that a hibernated pod needs to wake. A pod that has run on
-    /// its node has its own reference to the files.
+    /// Rejects the deletion of a snapshot that has the only copy of the data of a pod or a claim.
     pub(super) fn check_snapshot_delete(&self, key: &Key) -> Result<(), Refusal> {
-        if key.kind != Kind::PodSnapshot || self.is_server() {
+        let is_snapshot = matches!(key.kind, Kind::PodSnapshot | Kind::StorageSnapshot);
+        let Some(record) = self.view.get(key).filter(|_| is_snapshot && !self.is_server()) else {
+            return Ok(());
+        };
+        if matches!(Placement::of(&record.object).phase(), Phase::Failed | Phase::Lost) {
             return Ok(());
         }
-        let needs_snapshot = |pod: &Pod| {
-            hibernation::restored_from(pod)?;
-            let has_run =
-                pod.status.as_ref()?.attempt > 0 && hibernation::restore_failure(pod).is_none();
-            Some(!has_run && snapshots::used_by(pod.spec.as_ref()?).any(|name| name == key.name))
+        let uses = Uses::in_namespace(self.view, &key.namespace);
+        let Some(Use { user, .. }) = uses.find(record).filter(|used| used.is_only_copy) else {
+            return Ok(());
         };
-        let dependent = self.view.list(Kind::Pod, Some(&key.namespace)).find(|record| {
-            record.is_pod_matching(|pod| {
-                pod.uses_snapshot && !pod.is_terminating && !pod.phase.is_terminal()
-            }) && record.inspect_pod(needs_snapshot) == Some(true)
-        });
-        dependent.map_or(Ok(()), |pod| {
-            let problem = format!("pod {} cannot wake without this snapshot", pod.key.name);
-            Err(Refusal::invalid("metadata.name", problem, "resume or delete the pod first"))
-        })
+        let (problem, hint) = if user.kind == Kind::Pod {
+            (
+                format!("pod {} cannot wake without this snapshot", user.name),
+                "resume or delete the pod first",
+            )
+        } else {
+            (
+                format!("claim {} has its files only in this snapshot", user.name),
+                "start a pod with the claim, or delete the claim first",
+            )
+        };
+        Err(Refusal::invalid("metadata.name", problem, hint))
     }
 
     /// Only servers may write a snapshot's status, because it determines the snapshot's blobs and

@@ -1,36 +1,85 @@
-//! The service that reports the usage of namespaces.
+//! The service that reports the usage of namespaces, and what they store on the disks of nodes.
 
 use std::sync::Arc;
 
 use boss_base::clock::Clock;
 use boss_proto::{
+    ids::NodeName,
+    kind::Kind,
     labels,
-    v1::{GetUsageRequest, UsageReport, accounting_server::Accounting},
+    v1::{self, GetUsageRequest, UsageReport, accounting_server::Accounting},
 };
+use futures_util::{StreamExt, stream};
 use tonic::{Request, Response, Status};
 
 use super::permissions::authorize;
 use crate::{
-    accounting::report::report,
+    accounting::{disks, report::report},
     admission::Refusal,
     auth::Identity,
     error::Error,
     reads::{Consistency, Reads},
     scan::hand_off_if,
+    sessions::Sessions,
 };
+
+/// The number of nodes that one request queries concurrently.
+const NODE_CONCURRENCY: usize = 32;
 
 /// Serves usage reports.
 #[derive(Clone)]
 pub struct AccountingService {
     reads: Reads,
+    sessions: Arc<Sessions>,
     clock: Arc<dyn Clock>,
 }
 
 impl AccountingService {
     /// Creates the service.
     #[must_use]
-    pub fn new(reads: Reads, clock: Arc<dyn Clock>) -> Self {
-        Self { reads, clock }
+    pub fn new(reads: Reads, sessions: Arc<Sessions>, clock: Arc<dyn Clock>) -> Self {
+        Self { reads, sessions, clock }
+    }
+
+    async fn read_disks(
+        &self,
+        identity: &Identity,
+        request: v1::GetDiskUsageRequest,
+    ) -> Result<v1::DiskUsageReport, Error> {
+        let v1::GetDiskUsageRequest { namespace, node_name } = request;
+        let view = self.reads.at(Consistency::Linearizable).await?;
+        authorize(&view, identity, "list", "pods", &namespace, "")?;
+        let may_list_nodes = match authorize(&view, identity, "list", "nodes", "", "") {
+            Err(refusal) if !node_name.is_empty() => return Err(refusal),
+            result => result.is_ok(),
+        };
+        let names = view.list(Kind::Node, None).map(|record| record.key.name.clone());
+        let names: Vec<_> =
+            names.filter(|name| node_name.is_empty() || *name == node_name).collect();
+        if names.is_empty() && !node_name.is_empty() {
+            return Err(Error::NotFound(format!(
+                "node {node_name:.253} does not exist: see `bossctl get nodes`"
+            )));
+        }
+        let mut report = v1::DiskUsageReport::default();
+        let mut items = if node_name.is_empty() { disks::in_bucket(&view) } else { Vec::new() };
+        let queries = stream::iter(names).map(|name: String| {
+            let sessions = Arc::clone(&self.sessions);
+            let caller_uid = identity.uid.clone();
+            async move { (sessions.disk_usage(&NodeName::new(&*name), caller_uid).await, name) }
+        });
+        let mut responses = queries.buffered(NODE_CONCURRENCY).boxed();
+        while let Some((response, name)) = responses.next().await {
+            let Some(response) = response else {
+                report.unavailable_node_count += 1;
+                report.unavailable_nodes.extend(may_list_nodes.then_some(name));
+                continue;
+            };
+            items.extend(response.items);
+            let disk = response.nodes.into_iter().next().filter(|_| may_list_nodes);
+            report.nodes.extend(disk.map(|disk| v1::NodeDisk { node_name: name, ..disk }));
+        }
+        Ok(v1::DiskUsageReport { items: disks::sum(&view, &namespace, items), ..report })
     }
 
     async fn read(
@@ -62,5 +111,24 @@ impl Accounting for AccountingService {
     ) -> Result<Response<UsageReport>, Status> {
         let identity = Identity::from_request(&request)?;
         Ok(Response::new(self.read(&identity, &request.into_inner()).await?))
+    }
+
+    async fn get_disk_usage(
+        &self,
+        request: Request<v1::GetDiskUsageRequest>,
+    ) -> Result<Response<v1::DiskUsageReport>, Status> {
+        let identity = Identity::from_request(&request)?;
+        Ok(Response::new(self.read_disks(&identity, request.into_inner()).await?))
+    }
+
+    async fn get_node_quota(
+        &self,
+        request: Request<v1::GetNodeQuotaRequest>,
+    ) -> Result<Response<v1::NodeQuota>, Status> {
+        let identity = Identity::from_request(&request)?;
+        let forbidden = || Error::Forbidden("only node agents enforce these quotas".to_owned());
+        let node = identity.node().ok_or_else(forbidden)?;
+        let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        Ok(Response::new(disks::node_quota(&view, node, &request.get_ref().namespace)))
     }
 }

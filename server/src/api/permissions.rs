@@ -134,6 +134,9 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Pods/Usage", permission("list")),
     // The permission is on pods. Deleted namespaces require it in all namespaces.
     ("/boss.v1.Accounting/GetUsage", permission("list")),
+    // The permission is on pods. Nodes are listed only for callers who may list them.
+    ("/boss.v1.Accounting/GetDiskUsage", permission("list")),
+    ("/boss.v1.Accounting/GetNodeQuota", Access::Agent),
     // Nodes are listed only for callers who may list them.
     ("/boss.v1.Placement/Explain", permission("get")),
     // Node names and messages are included only for callers who may list nodes.
@@ -169,6 +172,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Blobs/Resolve", Access::Agent),
     ("/boss.v1.Blobs/Read", Access::Agent),
     ("/boss.v1.Blobs/Review", Access::Agent),
+    ("/boss.v1.Blobs/ListImageUses", Access::Agent),
     // Only for snapshots that the node stores or has to restore.
     ("/boss.v1.StorageBlobs/Resolve", Access::Agent),
     ("/boss.v1.StorageBlobs/Read", Access::Agent),
@@ -564,6 +568,8 @@ mod tests {
             "/boss.v1.Registry/Watch",
             "/boss.v1.Pods/Usage",
             "/boss.v1.Accounting/GetUsage",
+            "/boss.v1.Accounting/GetDiskUsage",
+            "/boss.v1.Accounting/GetNodeQuota",
             "/boss.v1.Sandboxes/ReadEgressLog",
             "/boss.v1.Placement/Explain",
             "/boss.v1.SandboxClasses/List",
@@ -594,6 +600,7 @@ mod tests {
             "/boss.v1.Blobs/Resolve",
             "/boss.v1.Blobs/Read",
             "/boss.v1.Blobs/Review",
+            "/boss.v1.Blobs/ListImageUses",
             "/boss.v1.StorageBlobs/Resolve",
             "/boss.v1.StorageBlobs/Read",
             "/boss.v1.StorageBlobs/Review",

@@ -59,7 +59,6 @@ use crate::{
         builds::BuildContextsService,
         profiles::ProfilesService,
         snapshots::{BlobsService, PodSnapshotsService},
-        storage_snapshots::StorageBlobsService,
     },
     webhooks::Webhooks,
     writes::{Peers, Writes},
@@ -178,6 +177,7 @@ impl Services {
             .add_service(
                 AccountingServer::new(AccountingService::new(
                     self.reads.clone(),
+                    self.sessions.clone(),
                     self.clock.clone(),
                 ))
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
@@ -264,7 +264,7 @@ impl Services {
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
-                StorageBlobsServer::new(StorageBlobsService::new(
+                StorageBlobsServer::new(BlobsService::new(
                     self.sessions.clone(),
                     self.reads.clone(),
                 ))

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use boss_bucket::{
-    Error, Repository,
+    Bucket, Error, Repository,
     parts::{PART_BYTES, Parts, hex},
 };
 use boss_proto::{
@@ -22,7 +22,6 @@ use futures_util::{
 use ring::digest;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::Storage;
 use crate::sessions::Sessions;
 
 /// The name under which agents are offered the bucket as a source. It is not a valid node name.
@@ -45,10 +44,11 @@ impl Upload {
     pub(crate) async fn run(
         &self,
         sessions: &Arc<Sessions>,
+        bucket: &Bucket,
         view: View,
         data_key: &[u8; 32],
     ) -> Result<(), Error> {
-        let repository = sessions.storage().bucket()?.namespace(&self.namespace);
+        let repository = bucket.namespace(&self.namespace);
         let parts = repository.parts(data_key);
         let mut seen = BTreeSet::new();
         let mut blobs = Vec::new();
@@ -103,28 +103,23 @@ impl Upload {
     }
 }
 
-impl Storage {
-    /// Streams a blob of a pod snapshot. Fails at once if its first part cannot be read.
-    pub(crate) async fn read_blob(
-        &self,
-        view: &View,
-        namespace: &str,
-        snapshot_uid: &str,
-        digest: &str,
-    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
-        let repository = self.bucket()?.namespace(namespace);
-        let parts = repository.parts(&self.data_key(view, namespace).map_err(Error::Other)?);
-        let prefix = parts.prefix(digest);
-        let mut names = repository.references(snapshot_uid).await?;
-        names.retain(|name| name.starts_with(&prefix));
-        let mut chunks = parts.read(names);
-        let first =
-            chunks.next().await.ok_or_else(|| Error::Missing(format!("for {digest}")))??;
-        Ok(stream::iter([Ok(first)]).chain(chunks).boxed())
-    }
+/// Streams a blob of a pod snapshot. Fails at once if its first part cannot be read.
+pub(crate) async fn read_blob(
+    repository: &Repository,
+    data_key: &[u8; 32],
+    snapshot_uid: &str,
+    digest: &str,
+) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+    let parts = repository.parts(data_key);
+    let prefix = parts.prefix(digest);
+    let mut names = repository.references(snapshot_uid).await?;
+    names.retain(|name| name.starts_with(&prefix));
+    let mut chunks = parts.read(names);
+    let first = chunks.next().await.ok_or_else(|| Error::Missing(format!("for {digest}")))??;
+    Ok(stream::iter([Ok(first)]).chain(chunks).boxed())
 }
 
-fn blobs_of(content: &v1::ImageContent) -> impl Iterator<Item = &v1::StoredBlob> {
+pub(crate) fn blobs_of(content: &v1::ImageContent) -> impl Iterator<Item = &v1::StoredBlob> {
     content.layers.iter().chain(&content.files)
 }
 

@@ -181,7 +181,7 @@ mod tests {
         include_str!("oidc.rs"),
         include_str!("proxy.rs"),
         include_str!("compat.rs"),
-        include_str!("../../bucket/src/settings.rs"),
+        include_str!("../../../base/bucket/src/settings.rs"),
     ];
 
     #[test]

@@ -65,6 +65,7 @@ impl Builds {
 
 impl Controller for Builds {
     const NAME: &'static str = crate::builds::CONTROLLER;
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.engine.view();

@@ -14,6 +14,10 @@ pub(crate) trait Controller: Send + 'static {
     /// The name in logs, events and the caller of its writes, such as `node-health`.
     const NAME: &'static str;
 
+    /// Whether the controller itself shows users the writes that apply has rejected. Otherwise each
+    /// becomes a [failure](super::failures) of the object that it was for.
+    const REPORTS_REJECTIONS: bool = false;
+
     /// Reconciles once. May be cancelled at any await point when leadership is lost.
     fn reconcile(&mut self) -> impl Future<Output = Result<NextRun, Error>> + Send;
 

@@ -143,6 +143,7 @@ impl EventWriter {
 
 impl Controller for EventWriter {
     const NAME: &'static str = "events";
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();

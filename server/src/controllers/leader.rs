@@ -3,6 +3,7 @@
 
 use boss_proto::{
     ids::Revision,
+    key::Key,
     kind::Kind,
     limits,
     raft::v1::{
@@ -17,7 +18,7 @@ use boss_raft::{
 };
 use futures_util::{FutureExt, future::select_all};
 
-use super::driver::Error;
+use super::{driver::Error, failures::Failures, was_written};
 use crate::writes;
 
 /// One controller's handle to the registry. It is valid for one term: apply rejects its writes in
@@ -27,6 +28,8 @@ pub(crate) struct Leader {
     handle: Handle,
     term: u64,
     caller: Caller,
+    /// Gets the rejected writes, under the name of the controller.
+    failures: Option<(Failures, &'static str)>,
 }
 
 /// A write with its preconditions.
@@ -39,6 +42,8 @@ pub(crate) struct Write {
     admission_epoch: u64,
     admitted_revision: u64,
     admitted: Option<Admitted>,
+    /// The object that shows a rejection, and the reason with which it does.
+    subject: Option<(Key, &'static str)>,
 }
 
 impl From<Action> for Write {
@@ -60,7 +65,25 @@ impl Write {
         let Operation {
             action, preconditions, admission_epoch, admitted_revision, admitted, ..
         } = operation;
-        Self { action, preconditions, admission_epoch, admitted_revision, admitted }
+        Self { action, preconditions, admission_epoch, admitted_revision, admitted, subject: None }
+    }
+
+    /// Makes a rejection show on `record`, instead of on the object that is written.
+    #[must_use]
+    pub(crate) fn on_behalf_of(self, record: &Record, reason: &'static str) -> Self {
+        Self { subject: Some((record.key.clone(), reason)), ..self }
+    }
+
+    /// Returns what the write does, and to which object.
+    fn target(&self) -> Option<(&'static str, Key)> {
+        match self.action.as_ref()? {
+            Action::Create(create) => Some(("create", create.object.as_ref()?.key()?)),
+            Action::Update(Update { object }) | Action::UpdateStatus(UpdateStatus { object }) => {
+                Some(("update", object.as_ref()?.key()?))
+            }
+            Action::Delete(delete) => Some(("delete", Key::try_from(delete.key.as_ref()?).ok()?)),
+            _ => None,
+        }
     }
 
     /// Returns the uid of the object that the write creates.
@@ -190,7 +213,20 @@ impl Leader {
         };
         let groups = vec![SERVERS_GROUP.to_owned()];
         let caller = Caller { username: uid.clone(), uid, groups, ..Default::default() };
-        Self { handle, term, caller }
+        Self { handle, term, caller, failures: None }
+    }
+
+    /// Makes [`Self::write`] report the writes that apply rejects.
+    #[must_use]
+    pub(super) fn reporting_to(self, failures: Failures, controller: &'static str) -> Self {
+        Self { failures: Some((failures, controller)), ..self }
+    }
+
+    /// Shows on the object that this controller cannot do its work for it.
+    pub(super) fn report(&self, record: &Record, reason: &'static str, message: String) {
+        if let Some((failures, controller)) = &self.failures {
+            failures.report(record, controller, reason, message);
+        }
     }
 
     /// Returns the locally applied state. On a ready leader it includes all earlier terms.
@@ -230,7 +266,37 @@ impl Leader {
 
     /// Commits the writes in order, in as few entries as possible. Returns one outcome for each.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<Vec<Outcome>, Error> {
-        self.commit(writes.into_iter().map(|write| vec![self.operation(write)])).await
+        let reported = writes.iter().filter(|_| self.failures.is_some());
+        let targets: Vec<_> =
+            reported.map(|write| (write.target(), write.subject.clone())).collect();
+        let outcomes =
+            self.commit(writes.into_iter().map(|write| vec![self.operation(write)])).await?;
+        let Some((failures, controller)) = &self.failures else { return Ok(outcomes) };
+        let view = self.view();
+        for ((target, subject), outcome) in targets.into_iter().zip(&outcomes) {
+            let Some((verb, key)) = target else { continue };
+            let rejection = match was_written(outcome, &key) {
+                Ok(true) => None,
+                // The message lacks the name, which may differ between attempts.
+                Err(Error::Refused { reason, .. }) => {
+                    Some(format!("cannot {verb} {}: {reason}", key.kind))
+                }
+                Ok(false) | Err(_) => continue,
+            };
+            let (subject, reason) = subject.unwrap_or((key, "WriteRejected"));
+            match (view.get(&subject), rejection) {
+                (Some(record), rejection) => {
+                    failures.record_write(
+                        record,
+                        controller,
+                        rejection.map(|message| (reason, message)),
+                    );
+                }
+                (None, Some(message)) => tracing::warn!(controller, object = %subject, message),
+                (None, None) => {}
+            }
+        }
+        Ok(outcomes)
     }
 
     /// Commits operations, which may come from other callers in this term. Each group stays within

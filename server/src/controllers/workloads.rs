@@ -18,7 +18,6 @@ pub(crate) mod lifetimes;
 pub(crate) mod lost_pods;
 pub(crate) mod moves;
 pub(crate) mod network_policies;
-pub(crate) mod pod_snapshots;
 pub(crate) mod pool_images;
 pub(crate) mod reconciler;
 pub(crate) mod recovery;
@@ -26,8 +25,8 @@ pub(crate) mod replica_set;
 pub(crate) mod sandbox_pool;
 pub(crate) mod scheduling;
 pub(crate) mod service;
+pub(crate) mod snapshots;
 pub(crate) mod stateful_set;
-pub(crate) mod storage_snapshots;
 pub(crate) mod volume_claims;
 pub(crate) mod warm_images;
 

@@ -121,8 +121,8 @@ pub(super) fn choose_target(
 /// Returns the best node for a pod that its own cannot restore, among those not tried yet.
 pub(super) fn choose_fallback(cluster: &mut Cluster, record: &Record) -> Option<NodeName> {
     let pod = record.pod()?;
-    let is_untried =
-        |name: &str| restore::listed(pod, restore::TRIED_NODES).all(|tried| tried != name);
+    let progress = hibernation::progress(pod);
+    let is_untried = |name: &str| progress.tried_nodes.iter().all(|tried| tried != name);
     best_target(cluster, record, pod, pod.spec.as_ref()?, is_untried).ok()
 }
 

@@ -9,11 +9,6 @@ use boss_proto::{
     v1::{Container, Node, Pod, PodSnapshot},
 };
 
-/// The annotation of a successor with the requirements of its checkpoint, separated by commas.
-const REQUIREMENTS: &str = "boss.dev/restore-requirements";
-/// The annotation of a successor with the nodes that were tried for its checkpoint, separated by
-/// commas.
-pub(crate) const TRIED_NODES: &str = "boss.dev/restore-tried-nodes";
 /// The number of other nodes that are tried for one checkpoint. Each attempt copies it.
 const FALLBACKS_MAX: usize = 3;
 
@@ -62,12 +57,12 @@ pub(crate) fn has_inherited_checkpoint(pod: &Pod) -> bool {
 }
 
 /// Returns the requirements of the checkpoint that the pod has, or would write on `node`, its own.
-pub(super) fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
+pub(crate) fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
     if hibernation::run_state(pod) == Some(RunState::Stopped) {
         return Vec::new();
     }
     if has_inherited_checkpoint(pod) {
-        return listed(pod, REQUIREMENTS).map(str::to_owned).collect();
+        return hibernation::progress(pod).restore_requirements.clone();
     }
     // The node's hardware or software may have changed since it wrote the checkpoint.
     if hibernation::restore_failure(pod).is_some() {
@@ -80,25 +75,6 @@ pub(super) fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
     own.flat_map(requirements::of_provider).cloned().collect()
 }
 
-/// Records the requirements in the successor of `old`, because its node may be gone by the wake.
-pub(crate) fn annotate_successor(successor: &mut Pod, old: &Pod, node: Option<&Node>) {
-    let annotations = &mut successor.metadata.get_or_insert_default().annotations;
-    if !has_inherited_checkpoint(old) {
-        annotations.remove(TRIED_NODES);
-    }
-    annotations.remove(REQUIREMENTS);
-    let required = of_pod(old, node);
-    if !required.is_empty() {
-        annotations.insert(REQUIREMENTS.to_owned(), required.join(","));
-    }
-}
-
-/// Returns the entries of an annotation that is a list.
-pub(crate) fn listed<'p>(pod: &'p Pod, key: &str) -> impl Iterator<Item = &'p str> + use<'p> {
-    let text = hibernation::annotation(pod, key).unwrap_or_default();
-    text.split(',').filter(|entry| !entry.is_empty())
-}
-
 /// Whether the pod has come from the bucket, its node cannot restore it, and another one may be
 /// tried. None of its processes has run since.
 pub(crate) fn needs_another_node(pod: &Pod) -> bool {
@@ -108,5 +84,5 @@ pub(crate) fn needs_another_node(pod: &Pod) -> bool {
         && hibernation::Location::of(pod) == hibernation::Location::Bucket
         && hibernation::active_move(pod).is_none()
         && hibernation::annotation(pod, hibernation::MOVE_REQUEST).is_none()
-        && listed(pod, TRIED_NODES).count() <= FALLBACKS_MAX
+        && hibernation::progress(pod).tried_nodes.len() <= FALLBACKS_MAX
 }

@@ -51,7 +51,11 @@ impl Sessions {
     ) -> Result<Responses<P>, Status> {
         match self.request_stream(node, &holder, P::NAME).await? {
             Some(admitted) => Ok(admitted.start::<P>(self.tasks(), request, input)),
-            None => self.legacy_stream::<P>(node, holder, request, input).await,
+            None => {
+                let message =
+                    format!("the agent of node {node} does not support this request: upgrade it");
+                Err(Error::Precondition(message).into())
+            }
         }
     }
 
@@ -71,8 +75,7 @@ impl Sessions {
         };
         match self.open_in_tunnel(node, &path, Bytes::new(), kind).await {
             Ok((stream, tunnel)) => Ok(Some(AdmittedStream { stream, tunnel })),
-            // Agents of 0.3.0 check their connection limit before the path.
-            Err(DialError::Unsupported(_) | DialError::Refused(Refusal::TooMany)) => Ok(None),
+            Err(DialError::Unsupported(_)) => Ok(None),
             Err(DialError::Refused(Refusal::Failed(text))) if text == UNKNOWN_PATH => Ok(None),
             Err(DialError::Refused(Refusal::Busy(limit))) => Err(Error::Exhausted(limit).into()),
             Err(DialError::Unreachable(status)) => Err(status),
@@ -144,7 +147,7 @@ pub(super) fn decode_response<P: Purpose>(message: Bytes) -> Result<P::FromNode,
     })
 }
 
-pub(super) fn evicted_error() -> Error {
+fn evicted_error() -> Error {
     Error::Exhausted(
         "closed to free a slot: too many streams with this node or pod were open, and you had the most of them".to_owned(),
     )

@@ -17,13 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{
-    Sessions,
-    liveness::Timing,
-    relay::Signal,
-    streams::{OUTBOUND_MAX, Part},
-    table::Session,
-};
+use super::{Sessions, liveness::Timing, relay::Signal, streams::OUTBOUND_MAX, table::Session};
 use crate::{auth::Identity, error::Error, members::Members};
 
 /// How long to wait for an agent's Hello.
@@ -58,13 +52,8 @@ impl NodeSessions for NodeSessionsService {
         let node = identity.node().cloned().ok_or_else(not_a_node_error)?;
         let (outbound, responses) = mpsc::channel(OUTBOUND_MAX);
         let id = self.sessions.deps.clock.random_u64();
-        let session = Session {
-            id,
-            outbound,
-            streams: Arc::default(),
-            purposes: Arc::default(),
-            superseded: CancellationToken::new(),
-        };
+        let session =
+            Session { id, outbound, streams: Arc::default(), superseded: CancellationToken::new() };
         let task = SessionTask {
             sessions: Arc::clone(&self.sessions),
             node,
@@ -152,7 +141,6 @@ impl SessionTask {
             lease_ms: millis(timing.lease()),
         };
         self.try_send(to_node::Body::Welcome(welcome));
-        self.session.purposes = hello.stream_purposes.into();
         tracing::info!(node = %self.node, agent = hello.agent_version, boot = hello.boot_id, "node connected");
         self.sessions.table.insert(self.node.clone(), self.session.clone());
         Ok(())
@@ -210,21 +198,13 @@ impl SessionTask {
     fn handle(&self, message: FromNode) -> Option<SessionEnd> {
         match message.body {
             Some(from_node::Body::Heartbeat(heartbeat)) => self.relay_heartbeat(&heartbeat),
-            Some(from_node::Body::LogBatch(batch)) => {
-                self.deliver(batch.stream_id, Part::Records(batch));
-            }
-            Some(from_node::Body::ExecOutput(output)) => {
-                self.deliver(output.stream_id, Part::Response(output.response.unwrap_or_default()));
-            }
-            Some(from_node::Body::StreamCredit(credit)) => {
-                self.session.streams.add_credit(credit.stream_id, credit.batches);
-            }
             Some(from_node::Body::StreamEnd(end)) => self.session.streams.end(end),
             Some(from_node::Body::Hello(_)) => {
                 return Some(protocol_error("received a second Hello"));
             }
-            // A newer agent may send messages that this server does not know.
-            None => {}
+            // A newer agent may send messages that this server does not know. The others respond to
+            // requests that only servers of 0.3.0 make.
+            Some(_) | None => {}
         }
         None
     }
@@ -238,12 +218,6 @@ impl SessionTask {
         };
         if self.sessions.signals.try_send(signal).is_err() {
             tracing::warn!(node = %self.node, "heartbeat dropped: the relay is behind");
-        }
-    }
-
-    fn deliver(&self, stream_id: u64, part: Part) {
-        if self.session.streams.deliver(stream_id, part).is_err() {
-            self.try_send(to_node::Body::CloseStream(v1::CloseStream { stream_id }));
         }
     }
 

@@ -197,15 +197,11 @@ impl Sessions {
     ) -> Result<BoxStream<'static, Result<v1::BlobChunk, Status>>, Error> {
         // Avoid `Unavailable`, which a client would retry instead of reporting the reason.
         let refuse = |error: boss_bucket::Error| Error::Precondition(error.to_string());
-        let read = self.storage().read_blob(view, namespace, snapshot_uid, digest);
+        let repository = self.storage().bucket().map_err(refuse)?.namespace(namespace);
+        let data_key = self.storage().data_key(view, namespace).map_err(Error::Precondition)?;
+        let read = crate::bucket::images::read_blob(&repository, &data_key, snapshot_uid, digest);
         let parts = Box::pin(read).await.map_err(refuse)?;
-        let chunks = parts.map_err(move |error| Status::from(refuse(error))).map_ok(|part| {
-            let starts = (0..part.len()).step_by(EXEC_MESSAGE_BYTES_MAX);
-            futures_util::stream::iter(starts.map(move |start| {
-                let end = part.len().min(start + EXEC_MESSAGE_BYTES_MAX);
-                Ok::<_, Status>(v1::BlobChunk { data: part.slice(start..end) })
-            }))
-        });
+        let chunks = parts.map_err(move |error| Status::from(refuse(error))).map_ok(split_blob);
         Ok(chunks.try_flatten().boxed())
     }
 
@@ -242,6 +238,14 @@ impl Sessions {
         );
         Err(Error::Precondition(message))
     }
+}
+
+/// Splits data into messages.
+fn split_blob(data: bytes::Bytes) -> BoxStream<'static, Result<v1::BlobChunk, Status>> {
+    let chunks = (0..data.len()).step_by(EXEC_MESSAGE_BYTES_MAX).map(move |start| v1::BlobChunk {
+        data: data.slice(start..data.len().min(start + EXEC_MESSAGE_BYTES_MAX)),
+    });
+    futures_util::stream::iter(chunks).map(Ok).boxed()
 }
 
 /// Streams the blob that follows an agent's response.

@@ -1,7 +1,5 @@
 //! StorageSnapshot RPCs to agents through their tunnels.
 
-mod blobs;
-
 use std::sync::Arc;
 
 use boss_client::tunnel::{Frames, Refusal, frame_message};
@@ -13,9 +11,9 @@ use boss_proto::{
 use ring::hmac;
 use tokio::io::{ReadHalf, WriteHalf};
 
-pub(crate) use self::blobs::StorageBlobsService;
 use super::{
     Sessions,
+    snapshots::CallError,
     tunnels::{DialError, OpenPath, PodConnection},
 };
 
@@ -29,23 +27,34 @@ pub(crate) struct StorageError {
     /// The reason for the snapshot's status.
     pub(crate) reason: String,
     pub(crate) message: String,
+    /// Whether the operation is repeated.
+    pub(crate) is_transient: bool,
 }
 
 impl StorageError {
-    /// The reason for a node that did not respond. Only then is the operation repeated.
+    /// The reason for a node that did not respond.
     pub(crate) const UNREACHABLE: &str = "NodeUnreachable";
 
     pub(crate) fn new(reason: &str, message: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), message: message.into() }
+        Self { reason: reason.to_owned(), message: message.into(), is_transient: false }
+    }
+
+    pub(crate) fn transient(reason: &str, message: impl Into<String>) -> Self {
+        Self { is_transient: true, ..Self::new(reason, message) }
     }
 
     pub(crate) fn unreachable(node: &str, cause: impl std::fmt::Display) -> Self {
         let message = format!("cannot reach node {node}: {cause}; check its agent, and try again");
-        Self::new(Self::UNREACHABLE, message)
+        Self::transient(Self::UNREACHABLE, message)
     }
+}
 
-    pub(crate) fn is_transient(&self) -> bool {
-        self.reason == Self::UNREACHABLE
+impl From<CallError> for StorageError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Unreachable(message) => Self::transient("SourceUnavailable", message),
+            CallError::Failed(message) => Self::new("CaptureFailed", message),
+        }
     }
 }
 

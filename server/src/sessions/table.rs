@@ -28,8 +28,6 @@ pub(super) struct Session {
     pub(super) id: u64,
     pub(super) outbound: Outbound,
     pub(super) streams: Arc<Streams>,
-    /// The stream purposes that the agent supports on dedicated connections.
-    pub(super) purposes: Arc<[String]>,
     /// Cancelled when a newer session of the node exists.
     pub(super) superseded: CancellationToken,
 }

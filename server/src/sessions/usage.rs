@@ -4,9 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use boss_proto::{
     accounting::CollectUsage,
+    disk::DiskUsage,
     ids::NodeName,
     streams::{self, Purpose},
-    v1::{CollectUsageRequest, PodUsage, UsageBatch, UsageRequest},
+    v1::{CollectUsageRequest, DiskUsageReport, PodUsage, UsageBatch, UsageRequest},
 };
 use futures_util::{StreamExt, stream};
 use tonic::Status;
@@ -18,8 +19,31 @@ use crate::error::Error;
 const WINDOW_SECONDS_MAX: u32 = 60;
 /// A node that takes longer to send a batch sends it again in the next round.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that takes longer to measure its disk counts as unavailable.
+const DISK_USAGE_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Sessions {
+    /// Returns what the node stores, or `None` if it cannot be reached or its agent is too old.
+    pub(crate) async fn disk_usage(
+        self: &Arc<Self>,
+        node: &NodeName,
+        caller_uid: String,
+    ) -> Option<DiskUsageReport> {
+        let holder = StreamHolder { caller_uid, ..StreamHolder::default() };
+        let call = Box::pin(async {
+            let opened = self.stream::<DiskUsage>(node, holder, &(), stream::empty().boxed());
+            let mut parts = opened.await.ok()?;
+            let mut report = DiskUsageReport::default();
+            while let Some(part) = parts.next().await {
+                let part = part.ok()?;
+                report.items.extend(part.items);
+                report.nodes.extend(part.nodes);
+            }
+            Some(report)
+        });
+        tokio::time::timeout(DISK_USAGE_TIMEOUT, call).await.ok().flatten()
+    }
+
     /// Returns the node's next batch for accounting. It is empty if the agent is too old to have one.
     pub(crate) async fn collect_usage(
         self: &Arc<Self>,

@@ -9,17 +9,16 @@ use std::time::Duration;
 use boss_proto::{
     key::Key,
     kind::Kind,
-    limits::LOG_WINDOW_BATCHES,
     object::Resource,
     v1::{
         self, CreateRequest, GetRequest, LogRecord, LogsRequest, Object, ObjectMeta, from_node,
-        pods_client::PodsClient, registry_client::RegistryClient, to_node,
+        pods_client::PodsClient, registry_client::RegistryClient,
     },
 };
 use tonic::{Code, Status, Streaming, transport::Channel};
 
 use self::{
-    agent::{Agent, DedicatedStream, TIMEOUT},
+    agent::{Agent, Connection, ServingAgent, TIMEOUT},
     cluster::{Caller, Cluster},
 };
 
@@ -257,8 +256,7 @@ async fn heartbeats_continue_when_the_leader_stops() {
 async fn logs_are_routed_from_the_server_that_holds_the_session() {
     let cluster = Cluster::start(3).await;
     register(&cluster, 1, NODE).await;
-    let (mut agent, _) = Agent::open(cluster.channel(1, &Caller::Node(NODE)), NODE).await.unwrap();
-    agent.heartbeat_until_confirmed().await.unwrap();
+    let mut agent = ServingAgent::start(cluster.channel(1, &Caller::Node(NODE)), NODE).await;
     let uid = bound_pod(&cluster, 2, "p").await;
     for server in 1..=3 {
         let channel = cluster.channel(server, &Caller::Admin);
@@ -271,12 +269,12 @@ async fn logs_are_routed_from_the_server_that_holds_the_session() {
             lines
         };
         let respond = async {
-            let open = agent.expect_open_logs().await;
-            assert_eq!((&open.pod_uid, open.window_batches), (&uid, LOG_WINDOW_BATCHES));
-            assert!(open.request.is_some_and(|request| request.follow));
-            agent.send_lines(open.stream_id, 1, &["one", "two"]).await;
-            agent.send_lines(open.stream_id, 3, &["three"]).await;
-            agent.end_stream(open.stream_id, "").await;
+            let mut call = agent.expect_logs().await;
+            assert_eq!((&call.pod_uid, call.request.follow), (&uid, true));
+            call.send_lines(1, &["one", "two"]).await;
+            call.send_lines(3, &["three"]).await;
+            call.end().await;
+            call.closed().await;
         };
         let (lines, ()) = tokio::join!(read, respond);
         assert_eq!(lines, ["one", "two", "three"], "by server {server}");
@@ -285,122 +283,44 @@ async fn logs_are_routed_from_the_server_that_holds_the_session() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_limits_the_agent_to_its_window_and_closing_is_reported() {
+async fn the_agent_learns_that_a_reader_of_logs_has_gone() {
     let cluster = Cluster::start(1).await;
     register(&cluster, 1, NODE).await;
-    let (mut agent, _) = Agent::open(cluster.channel(1, &Caller::Node(NODE)), NODE).await.unwrap();
-    agent.heartbeat_until_confirmed().await.unwrap();
+    let mut agent = ServingAgent::start(cluster.channel(1, &Caller::Node(NODE)), NODE).await;
     bound_pod(&cluster, 1, "p").await;
     let channel = cluster.channel(1, &Caller::Admin);
-    let (records, open) = tokio::join!(logs(&channel, logs_request("p")), agent.expect_open_logs());
-    let mut records = records.unwrap();
-    for batch in 0..u64::from(LOG_WINDOW_BATCHES) {
-        agent.send_lines(open.stream_id, batch, &["line"]).await;
+    // The session outlives each stream.
+    for _ in 0..2 {
+        let (records, call) = tokio::join!(logs(&channel, logs_request("p")), agent.expect_logs());
+        drop(records.unwrap());
+        call.closed().await;
     }
-    for _ in 0..LOG_WINDOW_BATCHES {
-        assert_eq!(read_line(&mut records).await.as_deref(), Some("line"));
-    }
-    let mut credit = 0;
-    while credit < LOG_WINDOW_BATCHES / 2 {
-        match agent.receive().await.unwrap() {
-            to_node::Body::StreamCredit(grant) => credit += grant.batches,
-            other => panic!("expected credit, got {other:?}"),
-        }
-    }
-    assert!(credit <= LOG_WINDOW_BATCHES);
-    // The session outlives the stream.
-    drop(records);
-    loop {
-        match agent.receive().await.unwrap() {
-            to_node::Body::CloseStream(close) => break assert_eq!(close.stream_id, open.stream_id),
-            to_node::Body::StreamCredit(_) => {}
-            other => panic!("expected CloseStream, got {other:?}"),
-        }
-    }
-    assert_eq!(agent.heartbeat_until_confirmed().await.unwrap(), 10_000);
     cluster.stop().await;
 }
 
 #[tokio::test]
-async fn a_dedicated_stream_connection_is_accepted_once_and_only_from_its_node() {
-    let cluster = Cluster::start(3).await;
-    register(&cluster, 1, NODE).await;
-    let node = cluster.channel(1, &Caller::Node(NODE));
-    let (mut agent, _) = Agent::open_with_purposes(node.clone(), NODE, &["logs"]).await.unwrap();
-    agent.heartbeat_until_confirmed().await.unwrap();
-    let uid = bound_pod(&cluster, 2, "p").await;
-    for server in 1..=3 {
-        let admin = cluster.channel(server, &Caller::Admin);
-        let responding = async {
-            let open = agent.expect_open_stream().await;
-            let start = open.start.clone().unwrap();
-            assert_eq!((&*start.purpose, &start.pod_uid, open.server_id), ("logs", &uid, 1));
-            let rejection = async |channel, secret: &[u8]| {
-                let result = DedicatedStream::connect(channel, open.stream_id, secret).await;
-                result.err().expect("the connection must be rejected").code()
-            };
-            assert_eq!(rejection(node.clone(), b"a guess").await, Code::NotFound);
-            let other = cluster.channel(1, &Caller::Node("n2"));
-            assert_eq!(rejection(other, &open.secret).await, Code::NotFound);
-            assert_eq!(rejection(admin.clone(), &open.secret).await, Code::PermissionDenied);
-            let stream = DedicatedStream::connect(node.clone(), open.stream_id, &open.secret).await;
-            assert_eq!(
-                rejection(node.clone(), &open.secret).await,
-                Code::NotFound,
-                "a second connection"
-            );
-            stream.unwrap()
-        };
-        let (records, stream) = tokio::join!(logs(&admin, logs_request("p")), responding);
-        let mut records = records.unwrap();
-        stream.send_lines(&["one", "two"]).await;
-        for line in ["one", "two"] {
-            assert_eq!(read_line(&mut records).await.as_deref(), Some(line), "by server {server}");
-        }
-        stream.end().await;
-        assert_eq!(read_line(&mut records).await, None);
-        drop(records);
-        stream.closed().await;
-    }
-
-    // If the client closes first, the session reports it, because an agent that is blocked by flow
-    // control on the stream's connection would not notice.
-    let admin = cluster.channel(1, &Caller::Admin);
-    let responding = async {
-        let open = agent.expect_open_stream().await;
-        let stream =
-            DedicatedStream::connect(node.clone(), open.stream_id, &open.secret).await.unwrap();
-        (open.stream_id, stream)
-    };
-    let (records, (id, stream)) = tokio::join!(logs(&admin, logs_request("p")), responding);
-    drop(records);
-    match agent.receive().await.unwrap() {
-        to_node::Body::CloseStream(close) => assert_eq!(close.stream_id, id),
-        other => panic!("expected CloseStream, got {other:?}"),
-    }
-    stream.closed().await;
-    cluster.stop().await;
-}
-
-#[tokio::test]
-async fn streams_fall_back_to_the_session_if_the_node_cannot_open_a_second_connection() {
+async fn the_connection_of_a_tunnel_is_accepted_once_and_only_from_its_node() {
     let cluster = Cluster::start(1).await;
     register(&cluster, 1, NODE).await;
     let node = cluster.channel(1, &Caller::Node(NODE));
-    let (mut agent, _) = Agent::open_with_purposes(node, NODE, &["logs"]).await.unwrap();
+    let (mut agent, _) = Agent::open(node.clone(), NODE).await.unwrap();
     agent.heartbeat_until_confirmed().await.unwrap();
     bound_pod(&cluster, 1, "p").await;
     let admin = cluster.channel(1, &Caller::Admin);
     let responding = async {
-        let stream_id = agent.expect_open_stream().await.stream_id;
-        let error = "no route".to_owned();
-        let end = v1::StreamEnd { stream_id, error, not_reached: true, evicted: false };
-        agent.send(from_node::Body::StreamEnd(end)).await;
-        agent.expect_open_logs().await
+        let open = agent.expect_open_stream().await.unwrap();
+        let rejection = async |channel, secret: &[u8]| {
+            let result = Connection::open(channel, open.stream_id, secret).await;
+            result.err().expect("the connection must be rejected").code()
+        };
+        assert_eq!(rejection(node.clone(), b"a guess").await, Code::NotFound);
+        let other = cluster.channel(1, &Caller::Node("n2"));
+        assert_eq!(rejection(other, &open.secret).await, Code::NotFound);
+        assert_eq!(rejection(admin.clone(), &open.secret).await, Code::PermissionDenied);
+        let _first = Connection::open(node.clone(), open.stream_id, &open.secret).await.unwrap();
+        assert_eq!(rejection(node.clone(), &open.secret).await, Code::NotFound, "a second one");
     };
-    let (records, open) = tokio::join!(logs(&admin, logs_request("p")), responding);
-    agent.send_lines(open.stream_id, 1, &["line"]).await;
-    assert_eq!(read_line(&mut records.unwrap()).await.as_deref(), Some("line"));
+    let (_, ()) = tokio::join!(logs(&admin, logs_request("p")), responding);
     cluster.stop().await;
 }
 
@@ -438,17 +358,16 @@ fn log_reader() -> [Object; 2] {
 async fn a_log_stream_ends_when_its_role_binding_is_deleted() {
     let cluster = Cluster::start(1).await;
     register(&cluster, 1, NODE).await;
-    let (mut agent, _) = Agent::open(cluster.channel(1, &Caller::Node(NODE)), NODE).await.unwrap();
-    agent.heartbeat_until_confirmed().await.unwrap();
+    let mut agent = ServingAgent::start(cluster.channel(1, &Caller::Node(NODE)), NODE).await;
     bound_pod(&cluster, 1, "p").await;
     let admin = cluster.channel(1, &Caller::Admin);
     for object in log_reader() {
         create(&admin, object).await;
     }
     let reader = cluster.channel(1, &Caller::Unprivileged);
-    let (records, open) = tokio::join!(logs(&reader, logs_request("p")), agent.expect_open_logs());
+    let (records, mut call) = tokio::join!(logs(&reader, logs_request("p")), agent.expect_logs());
     let mut records = records.unwrap();
-    agent.send_lines(open.stream_id, 1, &["line"]).await;
+    call.send_lines(1, &["line"]).await;
     assert_eq!(read_line(&mut records).await.as_deref(), Some("line"));
 
     let key = Key::new(Kind::RoleBinding, "default", "reader").to_proto();
@@ -458,10 +377,7 @@ async fn a_log_stream_ends_when_its_role_binding_is_deleted() {
     let end_status =
         tokio::time::timeout(TIMEOUT, records.message()).await.expect("the stream did not end");
     assert_eq!(end_status.expect_err("the permission was revoked").code(), Code::PermissionDenied);
-    match agent.receive().await.unwrap() {
-        to_node::Body::CloseStream(close) => assert_eq!(close.stream_id, open.stream_id),
-        other => panic!("expected CloseStream, got {other:?}"),
-    }
+    call.closed().await;
     cluster.stop().await;
 }
 
@@ -469,24 +385,18 @@ async fn a_log_stream_ends_when_its_role_binding_is_deleted() {
 async fn a_log_stream_ends_on_a_partitioned_server_that_could_miss_a_revocation() {
     let mut cluster = Cluster::start(3).await;
     register(&cluster, 1, NODE).await;
-    let (mut agent, _) = Agent::open(cluster.channel(1, &Caller::Node(NODE)), NODE).await.unwrap();
-    agent.heartbeat_until_confirmed().await.unwrap();
+    let mut agent = ServingAgent::start(cluster.channel(1, &Caller::Node(NODE)), NODE).await;
     bound_pod(&cluster, 1, "p").await;
     let admin = cluster.channel(1, &Caller::Admin);
-    let (records, open) = tokio::join!(logs(&admin, logs_request("p")), agent.expect_open_logs());
+    let (records, mut call) = tokio::join!(logs(&admin, logs_request("p")), agent.expect_logs());
     let mut records = records.unwrap();
-    agent.send_lines(open.stream_id, 1, &["line"]).await;
+    call.send_lines(1, &["line"]).await;
     assert_eq!(read_line(&mut records).await.as_deref(), Some("line"));
 
-    let partitioning = async {
-        cluster.stop_server(2).await;
-        cluster.stop_server(3).await;
-        tokio::time::timeout(TIMEOUT, records.message()).await.expect("the stream did not end")
-    };
-    let end_status = tokio::select! {
-        end_status = partitioning => end_status.expect_err("the stream must end with an error"),
-        () = agent.send_heartbeats_forever() => unreachable!("the heartbeat loop never returns"),
-    };
+    cluster.stop_server(2).await;
+    cluster.stop_server(3).await;
+    let ended = tokio::time::timeout(TIMEOUT, records.message()).await;
+    let end_status = ended.expect("the stream did not end").expect_err("it must end with an error");
     assert!(
         end_status.code() == Code::Unavailable && end_status.message().contains("leader"),
         "{end_status}"
@@ -517,8 +427,7 @@ async fn failed_log_requests_report_the_cause() {
         "authorization precedes the existence check: {denied}"
     );
     register(&cluster, 1, NODE).await;
-    let (mut agent, _) = Agent::open(cluster.channel(1, &Caller::Node(NODE)), NODE).await.unwrap();
-    agent.heartbeat_until_confirmed().await.unwrap();
+    let agent = ServingAgent::start(cluster.channel(1, &Caller::Node(NODE)), NODE).await;
     bound_pod(&cluster, 1, "waits").await;
     let container =
         rejection(&admin, LogsRequest { container: "other".into(), ..logs_request("waits") }).await;

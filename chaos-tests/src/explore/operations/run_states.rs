@@ -87,8 +87,15 @@ async fn reset(world: &mut World, step: Step) -> Done {
     if world.attempt(tenant(step.slot), &line, &[]).await?.is_some() {
         world.model.sandboxes.entry(step.slot).and_modify(|sandbox| {
             sandbox.id.clear();
-            sandbox.contents =
-                Contents { is_partial: sandbox.base.is_some(), ..Contents::default() };
+            // A sandbox from a snapshot returns to it, with whichever processes that has.
+            let has_base = sandbox.base.is_some();
+            sandbox.contents = Contents {
+                is_partial: has_base,
+                programs: has_base.then(Default::default),
+                was_restored: has_base,
+                was_warned_of_inodes: has_base && sandbox.contents.was_warned_of_inodes,
+                ..Contents::default()
+            };
             sandbox.scheduled.iter_mut().for_each(Files::clear);
         });
     }

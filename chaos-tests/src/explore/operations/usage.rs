@@ -1,4 +1,4 @@
-//! Compares `bossctl usage` with what quotas count, and with the nodes' disks.
+//! Compares `bossctl usage` with what quotas count, and `bossctl df` with the nodes' disks.
 
 use boss_proto::{quantity::Bytes, v1};
 use serde_json::{Value, json};
@@ -6,61 +6,86 @@ use serde_json::{Value, json};
 use super::{Done, Operation};
 use crate::explore::{
     checks,
-    fault::{Fault, Guarantee},
+    fault::Guarantee,
     model::TENANTS,
     step::Step,
     surroundings::hosts::Host,
-    world::{NODES, World, object},
+    world::{World, object},
 };
 
 pub(super) const OPERATIONS: &[Operation] =
     &[operation!("check-usage", |model, _| !model.was_restored, check).on_cluster().weight(0)];
 
-/// The most that the sandboxes of a run write to their writable layers, logs and the trash.
-const UNCOUNTED_BYTES_MAX: u64 = 32 << 20;
+/// How far the ledger of a node may be from its disk, in percent.
+const TOLERANCE_PERCENT: u64 = 5;
+/// What logs and probes may write between the two measurements.
+const TOLERANCE_BYTES_MIN: u64 = 256 << 10;
+/// The quotas for stored data, each with its column in `bossctl usage`.
+const QUOTAS: [(&str, &str); 5] = [
+    ("requests.storage", "storedBytes"),
+    ("snapshots.storage", "storedBytes"),
+    ("buildcache.storage", "storedBytes"),
+    ("checkpoints.storage", "checkpointBytes"),
+    ("cachemounts.storage", "cacheMountBytes"),
+];
 
 async fn check(world: &mut World, _: Step) -> Done {
-    let mut stored = 0;
     for tenant in TENANTS {
-        let hard = json!({ "requests.storage": "1Ti", "snapshots.storage": "1Ti" });
+        let hard = Value::from_iter(QUOTAS.map(|(quota, _)| (quota, "1Ti")));
         world
             .apply(tenant, object("ResourceQuota", "meter", json!({ "spec": { "hard": hard } })))
             .await?;
-        stored += checks::eventually(async || compare_with_quota(world, tenant).await).await?;
+        checks::eventually(async || compare_with_quota(world, tenant).await).await?;
         world.must(tenant, "delete resourcequota meter").await?;
     }
-    let on_disks =
-        world.hosts.iter().map(Host::used_bytes).sum::<u64>().saturating_sub(world.initial_bytes);
-    // Each node may have a copy of everything.
-    if on_disks > NODES as u64 * stored + UNCOUNTED_BYTES_MAX {
-        let detail = format!("the disks hold {on_disks} bytes, and usage shows {stored}");
-        return Err(
-            Guarantee::UsageIsCounted.violated("the disks hold more than usage shows", detail)
-        );
+    for (index, host) in world.hosts.iter().enumerate() {
+        checks::eventually(async || compare_with_disk(world, index, host).await).await?;
     }
     Ok(())
 }
 
-/// Returns the bytes that a tenant stores.
-async fn compare_with_quota(world: &World, tenant: &str) -> Result<u64, Fault> {
+async fn compare_with_quota(world: &World, tenant: &str) -> Done {
     let status =
         world.get::<v1::ResourceQuota>(tenant, "meter").await.and_then(|quota| quota.status);
     let used = status.unwrap_or_default().used;
-    let counted: u64 =
-        used.values().filter_map(|amount| amount.parse::<Bytes>().ok()).map(|bytes| bytes.0).sum();
-    let output = world.bossctl.run(&["-n", tenant, "usage", "-o", "csv"]).await;
-    let mut rows = output.stdout.lines().map(|line| line.split(',').collect::<Vec<_>>());
-    let column =
-        rows.next().and_then(|header| header.iter().position(|name| *name == "storedBytes"));
-    let stored = rows
-        .next()
-        .zip(column)
-        .and_then(|(row, column)| row.get(column)?.parse().ok())
-        .unwrap_or(0);
-    if stored == counted && !used.is_empty() {
-        return Ok(stored);
+    let usage = json_of(world, &["-n", tenant, "usage"]).await;
+    let agrees = |column: &str| {
+        let quotas = QUOTAS.iter().filter(|(_, other)| *other == column);
+        let amounts = quotas.map(|(quota, _)| Some(used.get(*quota)?.parse::<Bytes>().ok()?.0));
+        amounts.sum::<Option<u64>>() == Some(usage["items"][0][column].as_u64().unwrap_or(0))
+    };
+    if QUOTAS.iter().all(|(_, column)| agrees(column)) {
+        return Ok(());
     }
-    let detail =
-        format!("usage shows {stored} bytes, and the quota counts {}", Value::from_iter(used));
+    let detail = format!("usage shows {usage}, and the quota counts {}", Value::from_iter(used));
     Err(Guarantee::UsageIsCounted.violated("usage differs from the quota", detail))
+}
+
+async fn compare_with_disk(world: &World, index: usize, host: &Host) -> Done {
+    let report = json_of(world, &["df", "--node", &format!("node-{}", index + 1)]).await;
+    let items = report["items"].as_array().into_iter().flatten();
+    let (mut listed, mut unowned) = (0, 0);
+    for item in items {
+        let bytes = item["bytes"].as_u64().unwrap_or(0);
+        listed += bytes;
+        unowned += if item["kind"] == "Agent" { bytes } else { 0 };
+    }
+    // The filler is in the state directory, where the ledger takes it for the agent's.
+    let [listed, unowned] =
+        [listed, unowned].map(|bytes| bytes.saturating_sub(host.filler_bytes()));
+    let on_disk = host.used_bytes();
+    let tolerance = (on_disk * TOLERANCE_PERCENT / 100).max(TOLERANCE_BYTES_MIN);
+    let detail = format!("the disk holds {on_disk} bytes, and df shows {report}");
+    if listed.abs_diff(on_disk) > tolerance {
+        return Err(Guarantee::UsageIsCounted.violated("df differs from the disk", detail));
+    }
+    if unowned > tolerance {
+        return Err(Guarantee::UsageIsCounted.violated("df shows data without a kind", detail));
+    }
+    Ok(())
+}
+
+async fn json_of(world: &World, args: &[&str]) -> Value {
+    let output = world.bossctl.run(&[args, &["-o", "json"]].concat()).await;
+    serde_json::from_str(&output.stdout).unwrap_or_default()
 }

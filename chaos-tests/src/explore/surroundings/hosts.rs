@@ -121,8 +121,14 @@ impl Host {
 
     /// The bytes that Boss stores on the disk.
     pub(in crate::explore) fn used_bytes(&self) -> u64 {
-        let filler = fs::metadata(self.disk.join(FILLER)).map_or(0, |file| file.len());
-        self.disk_bytes.saturating_sub(self.free_bytes() + filler)
+        let used = statvfs(&self.disk)
+            .map_or(0, |disk| (disk.blocks() - disk.blocks_free()) * disk.fragment_size());
+        used.saturating_sub(self.filler_bytes())
+    }
+
+    /// The size of the file that stands for other programs' data.
+    pub(in crate::explore) fn filler_bytes(&self) -> u64 {
+        fs::metadata(self.disk.join(FILLER)).map_or(0, |file| file.len())
     }
 
     fn free_bytes(&self) -> u64 {

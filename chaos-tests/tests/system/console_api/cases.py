@@ -284,7 +284,8 @@ class Actions(unittest.TestCase):
         self.assertEqual(streams.open("watch", kind="pods", namespace="team").listed(), [])
         for method, params in [("watch", {"kind": "pods"}), ("logs", self.pod), ("command", self.pod | {"id": "a"})]:
             self.assertEqual(streams.open(method, **params).error(), 403, method)
-        for method, params in [("why", {}), ("usage.report", {}), ("usage.history", {"node": SETTINGS["node"]})]:
+        node = {"node": SETTINGS["node"]}
+        for method, params in [("why", {}), ("usage.report", {}), ("usage.disk", {}), ("usage.history", node)]:
             self.assertEqual(tenant.attempt(method, **self.pod | params)[0], 403, method)
         log = "/ui/api/log?" + urlencode(self.pod)
         self.assertEqual([user.send("GET", log).status for user in [viewer, tenant]], [200, 403])

@@ -64,3 +64,33 @@ fn a_schedule_keeps_the_snapshots_of_a_deleted_claim_and_reports_a_quota() {
         "create:0:3,replace-scheduled-claim:0:0,create:0:3,reach-quota:0:0,await-claim-schedule:0:0",
     );
 }
+
+#[test]
+fn a_stopped_pod_moves_with_its_volume_in_memory() {
+    replay(
+        "stopped-memory-volume",
+        "create:0:55869,fill-memory:0:29441,stop:0:14504,move:0:60056,move:0:0,audit:0:0",
+    );
+}
+
+#[test]
+fn a_prune_keeps_the_image_under_a_sandbox_in_the_bucket() {
+    replay(
+        "pruned-image",
+        "create:0:4535,write:0:1,hibernate-to-bucket:0:0,replace-image:0:0,prune:0:0,wake:0:0,check-usage:0:0",
+    );
+}
+
+#[test]
+fn a_new_fork_starts_again_after_a_power_cut() {
+    replay("fork-and-reboot", "create:0:4535,write:0:1,fork:0:33044,reboot:0:21801,audit:0:0");
+}
+
+#[test]
+fn a_pod_whose_snapshot_was_replaced_stays_on_its_node() {
+    replay(
+        "replaced-base",
+        "create:0:4535,snapshot:0:22930,run-from-snapshot:1:11435,snapshot-with-memory:1:35375,\
+         hibernate:1:27582,move:1:15474,wake:1:57329",
+    );
+}

@@ -1,4 +1,4 @@
-//! Tests that the checkpoints of the last release can be restored by this build, and that sandboxes
+//! Tests that the checkpoints and snapshots of the last release can be restored by this build, and that sandboxes
 //! move between agents of both.
 
 use boss_chaos_tests::{
@@ -8,9 +8,11 @@ use boss_chaos_tests::{
     criu,
     moves::{configure_criu, counter, read, wait_for_hibernation},
     requirements,
-    snapshots::import_shell,
+    snapshots::{import_shell, shell, sleeper},
+    volume_snapshots::{claim, mount},
 };
 use boss_client::Sandbox;
+use boss_proto::v1::PersistentVolumeClaim;
 
 use super::{release_dir, wait_for_newest_apply_version};
 
@@ -57,5 +59,56 @@ async fn sandboxes_that_the_last_release_has_started_or_hibernated_wake_and_move
         let after = cluster.wait("the sandbox is awake", async || read(&sandbox).await).await;
         assert_eq!((&after.process, after.gaps), (&before.process, 0), "{after:?}");
         assert!(after.value >= before.value, "{before:?} became {after:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_of_both_kinds_that_the_last_release_has_stored_are_verified_and_restored() {
+    if !requirements::is_root() {
+        return;
+    }
+    let Some(bucket) = Bucket::start().await else { return };
+    let mut cluster = Cluster::prepare(Spec { nodes: 3, ..Spec::default() });
+    cluster.use_release(&release_dir());
+    bucket.configure(&cluster, "");
+    let mut cluster = Box::pin(cluster.bring_up()).await;
+    import_shell(&cluster, &[]).await;
+    let client = cluster.client(1);
+    client.api::<PersistentVolumeClaim>("default").create(claim("data", None)).await.unwrap();
+    let source = mount(&client, "data", cluster.node_name(0)).await;
+    source.wait_ready(WAIT_TIMEOUT).await.unwrap();
+    let old = Bossctl::of(&cluster).with_release(&release_dir());
+    for (name, options) in [("peers", &[][..]), ("bucket", &["--bucket"])] {
+        shell(&source, &format!("echo {name} > /file; echo {name} > /data/file")).await.unwrap();
+        old.succeed(&[&["snapshot", "create", "data", name], options].concat()).await;
+        old.succeed(&[&["volume", "snapshot", "data", name], options].concat()).await;
+    }
+
+    cluster.upgrade_server(1).await;
+    wait_for_newest_apply_version(&cluster).await;
+    for node in 0..3 {
+        cluster.upgrade_node(node).await;
+    }
+    let (new, client) = (Bossctl::of(&cluster), cluster.client(1));
+    for name in ["peers", "bucket"] {
+        for kind in ["podsnapshot", "storagesnapshot"] {
+            new.succeed(&["annotate", kind, name, "boss.dev/verify=now"]).await;
+            let is_verified = async || {
+                let json = new.succeed(&["get", kind, name, "-o", "json"]).await;
+                let is_done = json.contains("verifiedAt") && json.contains(r#""phase": "Ready""#);
+                if is_done { Ok(()) } else { Err(json) }
+            };
+            cluster.wait("the snapshot is verified", is_verified).await;
+        }
+        new.succeed(&["volume", "restore", "--snapshot", name, "--claim", name]).await;
+        let node = cluster.node_name(2);
+        let pod = sleeper(&format!("from-{name}"), &format!("snapshot.boss.dev/{name}"), node);
+        let from_snapshot = Sandbox::create(&client, pod).await.unwrap();
+        for (pod, file) in
+            [(from_snapshot, "/file"), (mount(&client, name, node).await, "/data/file")]
+        {
+            pod.wait_ready(WAIT_TIMEOUT).await.unwrap();
+            assert_eq!(shell(&pod, &format!("cat {file}")).await.unwrap().trim(), name);
+        }
     }
 }

@@ -1,9 +1,8 @@
 //! Tests snapshots with damaged blobs, a full disk, a quota, and callers who lack permissions.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::fs;
 
 use boss_chaos_tests::{
-    process::{Exit, Process},
     requirements,
     snapshots::shell,
     volume_snapshots::{FINGERPRINT, claim, mount},
@@ -13,27 +12,7 @@ use boss_client::Error;
 use boss_proto::v1::{self, PersistentVolumeClaim, StorageSnapshot};
 
 use super::{Fixture, apply};
-
-/// A file system that is too small for a snapshot.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(path: PathBuf) -> Self {
-        fs::create_dir_all(&path).unwrap();
-        let mount = Process::spawn(
-            Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "none"]).arg(&path),
-        );
-        assert_eq!(mount.unwrap().wait_blocking(), Exit::Code(0));
-        Self(path)
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let unmount = Process::spawn(Command::new("umount").arg("--lazy").arg(&self.0));
-        let _ = unmount.map(|process| process.wait_blocking());
-    }
-}
+use crate::storage::SmallDisk;
 
 impl Fixture {
     /// Requests a verification, and returns the status after it.
@@ -55,7 +34,7 @@ async fn a_full_disk_and_damaged_blobs_are_reported_and_harm_no_claim() {
     }
     let test = Fixture::start(2).await;
     let (pod, files) = test.create_source().await;
-    let disk = SmallDisk::mount(test.cluster.node_state_dir(0).join("storage-snapshots"));
+    let disk = SmallDisk::mount(test.cluster.node_state_dir(0).join("storage-snapshots"), 1);
     test.assert_fails("volume snapshot data large", "node node-1: the node's disk is full").await;
     drop(disk);
     test.assert_fails("volume snapshot data remote --bucket", "[bucket]").await;
@@ -86,6 +65,7 @@ async fn a_full_disk_and_damaged_blobs_are_reported_and_harm_no_claim() {
 
     let quota = "kind: ResourceQuota\nmetadata: {name: q}\nspec: {hard: {snapshots.storage: 8M}}";
     apply(&test.bossctl, &[quota]).await;
+    shell(&pod, "busybox head -c 8000000 /dev/urandom > /data/new").await.unwrap();
     test.assert_fails("volume snapshot data over", "exceeds the quota snapshots.storage").await;
     check_other_tenants(&test).await;
 }

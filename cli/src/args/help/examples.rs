@@ -254,6 +254,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Export a month for billing", "-A --since 2026-03-01 --until 2026-04-01 -o csv"),
         ],
     ),
+    (
+        "df",
+        &[("Show what this namespace stores", ""), ("Show everything on a node", "--node node-1")],
+    ),
     ("why", &[("Explain why a pod is pending", "web")]),
     ("explain", &[("Show the fields of a container", "pod.spec.containers")]),
     (

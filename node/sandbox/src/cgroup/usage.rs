@@ -57,6 +57,37 @@ pub fn anonymous_bytes(groups: &[Cgroup]) -> Option<u64> {
     groups.iter().find_map(|group| Some(memory_stats(group, 0)?.1.rss_bytes))
 }
 
+/// The memory of a sandbox that no disk backs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct UnbackedMemory {
+    /// Anonymous memory and swap.
+    pub private_bytes: u64,
+    /// Shared memory, and the files that the sandbox has written to any tmpfs.
+    pub shared_bytes: u64,
+    /// The part of the file cache and of the shared memory that is mapped.
+    pub mapped_bytes: u64,
+}
+
+/// Returns `None` unless a cgroup accounts for memory.
+#[must_use]
+pub fn unbacked_memory(groups: &[Cgroup]) -> Option<UnbackedMemory> {
+    groups.iter().find_map(|group| {
+        let stat = read_text(group.dir.join("memory.stat"))?;
+        let names = if group.is_unified() {
+            ["anon", "shmem", "file_mapped"]
+        } else {
+            ["total_rss", "total_shmem", "total_mapped_file"]
+        };
+        let [anonymous, shared, mapped] = names.map(|name| field(&stat, name));
+        let swap = field(&stat, "total_swap").or_else(|| read_number(group, "memory.swap.current"));
+        Some(UnbackedMemory {
+            private_bytes: anonymous? + swap.unwrap_or(0),
+            shared_bytes: shared.unwrap_or(0),
+            mapped_bytes: mapped.unwrap_or(0),
+        })
+    })
+}
+
 pub(super) fn cpu_time(group: &Cgroup) -> Option<Duration> {
     if group.is_unified() {
         field(&read_text(group.dir.join("cpu.stat"))?, "usage_usec").map(Duration::from_micros)

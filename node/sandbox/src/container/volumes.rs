@@ -119,16 +119,27 @@ fn populate(source: &Path) -> io::Result<()> {
 
 /// Copies directories, files, hard links and symlinks, which are not followed. Leaves out devices, sockets and pipes.
 fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(target)?;
+    copy_below(source, target)
+}
+
+/// Copies the files, owner and mode of a directory that nothing uses into an empty one.
+pub fn copy_contents(source: &Path, target: &Path) -> io::Result<()> {
+    copy_below(source, target)?;
+    copy_attributes(&fs::metadata(source)?, target)
+}
+
+fn copy_below(source: &Path, target: &Path) -> io::Result<()> {
     let mut pending = vec![(source.to_owned(), target.to_owned())];
     let mut directories = Vec::new();
     let mut linked = BTreeMap::<(u64, u64), PathBuf>::new();
     while let Some((source, target)) = pending.pop() {
-        DirBuilder::new().mode(0o700).create(&target)?;
         for entry in fs::read_dir(source)? {
             let entry = entry?;
             let metadata = entry.metadata()?;
             let copy = target.join(entry.file_name());
             if metadata.is_dir() {
+                DirBuilder::new().mode(0o700).create(&copy)?;
                 pending.push((entry.path(), copy.clone()));
                 directories.push((metadata, copy));
             } else if metadata.is_symlink() {

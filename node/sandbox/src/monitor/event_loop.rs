@@ -29,7 +29,6 @@ use crate::{
     meter::Meter,
     monitor::{
         control::{PeerRequest, Server},
-        legacy::LegacyPeers,
         memory::OomTracker,
         pid_one::PidOne,
         processes::{Client, Context, Processes},
@@ -61,7 +60,6 @@ pub(super) struct EventLoop<'a> {
     server: &'a mut Server,
     signals: &'a SignalFd,
     programs: Programs,
-    legacy: LegacyPeers,
     memory: OomTracker,
     meter: Meter,
     shutdown: TerminationSchedule,
@@ -103,7 +101,6 @@ impl<'a> EventLoop<'a> {
             server,
             signals,
             programs: Programs::new(plan, child.pid, child.environment, child.namespaces),
-            legacy: LegacyPeers::default(),
             memory: OomTracker::new(&plan.cgroups),
             meter: Meter::new(dir, plan, child.running.started_at_us, time::boottime()),
             shutdown: TerminationSchedule::default(),
@@ -120,8 +117,7 @@ impl<'a> EventLoop<'a> {
         let mut buffer = vec![0; READ_BYTES];
         if self.plan.shim.is_some() {
             let programs = &mut self.programs;
-            let mut context =
-                Context { plan: self.plan, programs, server: self.server, is_stopping: false };
+            let mut context = Context { plan: self.plan, programs, is_stopping: false };
             self.processes.restore(dir, &mut context);
         }
         loop {
@@ -133,7 +129,6 @@ impl<'a> EventLoop<'a> {
             self.handle_requests();
             let has_exited = self.reap()?;
             self.processes.forward(&mut buffer, &mut self.programs, self.server, has_exited);
-            self.legacy.respond(&mut self.processes, &mut self.programs, self.server);
             if self.processes.is_main_abandoned() {
                 self.stop(SHUTDOWN_GRACE_PERIOD);
             }
@@ -172,7 +167,6 @@ impl<'a> EventLoop<'a> {
         for (pid, status) in &reaped.others {
             let mut kind = || tree::exit_kind(*status, self.memory.was_oom_killed(now));
             self.processes.handle_exit(*pid, &mut kind, is_stopping);
-            self.legacy.handle_exit(*pid, kind, self.server);
         }
         if let Some(status) = reaped.main {
             self.main_exit = Some(tree::exit_kind(status, self.memory.was_oom_killed(now)));
@@ -195,7 +189,6 @@ impl<'a> EventLoop<'a> {
             }
             TerminationStep::Others => {
                 self.processes.hang_up_all();
-                self.legacy.hang_up_all();
                 self.terminator.terminate_all(|pid| may_signal && !reads_from_pipe(pid));
             }
             TerminationStep::Readers => {
@@ -316,7 +309,6 @@ impl<'a> EventLoop<'a> {
         let mut context = Context {
             plan: self.plan,
             programs: &mut self.programs,
-            server: self.server,
             is_stopping: self.shutdown.has_begun(),
         };
         match received.request {
@@ -353,11 +345,11 @@ impl<'a> EventLoop<'a> {
             Request::HangUp { session } => {
                 self.processes.get(&session)?.hang_up(&mut self.programs)
             }
-            Request::Release => {
-                self.processes.detach(received.peer_id);
-                self.legacy.detach(received, &mut self.programs);
+            Request::Release => self.processes.detach(received.peer_id),
+            _ => {
+                let message = "the agent is too old for this sandbox: upgrade it";
+                return Some(Err(Refusal::new(SANDBOX_ERROR, message)));
             }
-            _ => self.legacy.handle(received, &mut self.processes, &mut context),
         }
         None
     }

@@ -27,7 +27,6 @@ use rustix::{
 
 pub(super) use self::{
     client::Client,
-    clients::RECONNECT_TIMEOUT,
     history::inherit,
     saved::{RestoredProcess, SavedProcess},
 };
@@ -73,7 +72,6 @@ pub(super) struct Processes {
 pub(super) struct Context<'a> {
     pub(super) plan: &'a Plan,
     pub(super) programs: &'a mut Programs,
-    pub(super) server: &'a mut Server,
     pub(super) is_stopping: bool,
 }
 
@@ -219,7 +217,7 @@ impl Processes {
             process.advance(buffer, programs, has_sandbox_exited);
             if !process.is_starting() {
                 process.clients.send(&process.record, &mut process.stdio);
-                process.clients.remove_finished(&process.record, Some(server));
+                process.clients.remove_finished();
             }
             process.suspend_final_output_timeout(time::boottime());
         }
@@ -289,7 +287,7 @@ impl Processes {
         loop {
             for process in &mut self.table {
                 process.clients.send(&process.record, &mut process.stdio);
-                process.clients.remove_finished(&process.record, None);
+                process.clients.remove_finished();
             }
             let mut poll_fds: Vec<_> =
                 self.table.iter().flat_map(|process| process.clients.poll_fds(false)).collect();

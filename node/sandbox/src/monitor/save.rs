@@ -161,6 +161,13 @@ impl Source<'_> {
         self.adapt_images(checkpoint.dir(), &volumes)?;
         self.save_volumes(request, &saved.mounts, root, server)?;
         files::write_without_sync(checkpoint.dir(), STATE, &saved)?;
+        // The agent has reserved an estimate, which omits deleted files and the buffers of sockets.
+        let disk = rustix::fs::statvfs(checkpoint.dir())?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) < request.free_bytes_min {
+            let message =
+                "the checkpoint would fill the node's disk: `bossctl df` shows what takes it";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
         checkpoint.complete()
     }
 

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     agent::sandbox_index::SandboxIndex,
     artifacts::{
-        build::{Area, children, is_disk_full},
+        build::{Area, children},
         snapshot_digest as sha256,
     },
 };
@@ -68,12 +68,17 @@ impl Builds {
     }
 
     /// Waits until the pod may use the caches, and creates the missing ones.
-    pub(super) async fn acquire_caches(&self, pod: &Uid, caches: &[Cache]) -> Result<(), Error> {
+    pub(super) async fn acquire_caches(
+        &self,
+        namespace: &str,
+        pod: &Uid,
+        caches: &[Cache],
+    ) -> Result<(), Error> {
         let Some(first) = caches.first() else { return Ok(()) };
         while !try_acquire(caches, pod, &self.index)? {
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
-        let watch = self.clone().stop_when_disk_is_full(pod.clone(), first.dir.clone());
+        let watch = self.clone().watch_step(namespace.to_owned(), pod.clone(), first.dir.clone());
         let token = self.tasks.token();
         self.tasks.spawn("cache-mount", OnExit::Log, async move {
             token.run_until_cancelled(Box::pin(watch)).await;
@@ -81,18 +86,36 @@ impl Builds {
         Ok(())
     }
 
-    /// Caches are outside the pod's disk usage, so eviction would choose other pods.
-    async fn stop_when_disk_is_full(self, pod: Uid, dir: PathBuf) {
+    /// Stops the step if it fills the disk: caches are outside the pod's disk usage, so eviction
+    /// would choose other pods. Afterwards, applies the namespace's quota.
+    async fn watch_step(self, namespace: String, pod: Uid, dir: PathBuf) {
         while is_running(&pod, &self.index) {
             tokio::time::sleep(DISK_POLL_INTERVAL).await;
-            if let Some(sandbox) = self.sandbox(pod.as_str()).filter(|_| is_disk_full(&dir)) {
+            let is_full = self.images.ledger().ensure(&dir, 0).await.is_err();
+            if let Some(sandbox) = self.sandbox(pod.as_str()).filter(|_| is_full) {
                 tracing::warn!(%pod, "stopping a build step with a cache mount: the disk is full");
                 // A failure is retried in the next iteration.
                 let _ = sandbox.runtime.stop(&sandbox.id, Duration::ZERO).await;
             }
         }
-        if is_disk_full(&dir) {
-            self.collect_garbage().await;
+        self.trim_caches(namespace).await;
+    }
+
+    /// Trims the cache mounts that exceed their quota, and measures no others.
+    pub(super) async fn enforce_cache_quotas(&self) {
+        for (namespace, bytes) in self.images.cache_mount_sizes() {
+            if self.fetcher.cache_mount_quota(&namespace).await.is_some_and(|quota| bytes > quota) {
+                self.trim_caches(namespace).await;
+            }
+        }
+    }
+
+    pub(super) async fn trim_caches(&self, namespace: String) {
+        let quota = self.fetcher.cache_mount_quota(&namespace).await;
+        let index = self.index.clone();
+        let is_in_use = move |dir: &Path| is_in_use(dir, &index);
+        if let Err(error) = self.images.trim_cache_mounts(namespace, quota, is_in_use).await {
+            tracing::warn!(%error, "cannot remove unused cache mounts");
         }
     }
 }

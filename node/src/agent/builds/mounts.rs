@@ -57,7 +57,7 @@ impl Builds {
             caches.extend(self.add_export_volume(&spec.namespace, &pod_uid, container));
         }
         self.index.set_build_secrets(&pod_uid, Masker::new(&secrets)?);
-        self.acquire_caches(&pod_uid, &caches).await
+        self.acquire_caches(&spec.namespace, &pod_uid, &caches).await
     }
 
     async fn fill(

@@ -1,4 +1,4 @@
-//! Frees disk space while the node is under disk pressure: empties the trash first, then has the engine evict one pod at a time
+//! Frees disk space while the node is under disk pressure: removes caches and spares first, then has the engine evict one pod at a time
 //! and removes what its containers wrote. Never touches the directory of a claim.
 
 use std::{
@@ -9,20 +9,21 @@ use std::{
 
 use boss_base::tasks::OnExit;
 use boss_proto::ids::Uid;
-use boss_sandbox::disk_usage::DiskUsage;
+use boss_sandbox::{disk_usage::DiskUsage, logs};
 use tokio::time::timeout;
 
 use super::{Engine, Evictor};
 use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex, volumes::claims::NodeClaims};
 use crate::{
-    pressure::{DiskShortage, disk_shortage},
+    disk::unlinked,
+    pressure::DiskShortage,
     volumes::{Volumes, remove_contents},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The ratio of idle time to measuring time.
 const IDLE_FACTOR: u32 = 20;
-/// How long to wait for an evicted pod to stop, and for the servers to list the existing claims.
+/// How long to wait for an evicted pod to stop.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pod is evicted only if it exceeds its request by this fraction of the pressure threshold.
 /// Otherwise, when claims or the host fill the disk, every pod would be evicted to no effect.
@@ -54,14 +55,15 @@ impl DiskPressure {
     }
 
     async fn run(mut self) {
-        let mut had_shortage = false;
+        let ledger = self.claims.volumes.snapshots().ledger().clone();
         loop {
-            let shortage = disk_shortage(&self.state_dir, had_shortage);
-            had_shortage = shortage.is_some();
-            if had_shortage && self.purge_from_trash().await {
-                continue;
+            let is_relieved = || ledger.shortage(&self.state_dir).is_none();
+            if !is_relieved() {
+                ledger.free_until(&self.state_dir, is_relieved).await;
             }
-            match shortage {
+            match ledger.shortage(&self.state_dir) {
+                // A checkpoint that turns out larger than its reservation is removed again.
+                Some(_) if ledger.is_writing(&self.state_dir) => {}
                 Some(DiskShortage::Bytes { threshold }) => {
                     self.evict(threshold / EXCESS_DIVISOR).await
                 }
@@ -70,11 +72,6 @@ impl DiskPressure {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    async fn purge_from_trash(&self) -> bool {
-        let purge = self.claims.purge_oldest("the node is under disk pressure", |_| true);
-        timeout(WAIT_TIMEOUT, purge).await.unwrap_or(false)
     }
 
     async fn evict(&mut self, excess_min: u64) {
@@ -123,16 +120,22 @@ impl DiskPressure {
     }
 }
 
-/// Measures the pod's writable layers and ephemeral volumes. Blocks.
+/// Measures the pod's writable layers and ephemeral volumes, and the logs that it is writing. Blocks.
 fn usage(pod: &Uid, sandboxes: &[Sandbox], volumes: &Volumes) -> u64 {
     let mut ended = DiskUsage::default();
     let mut running = 0;
     for sandbox in sandboxes {
         match ended_layer(sandbox) {
             Some(layer) => ended.add_dir(&layer),
-            None => running += sandbox.runtime.disk_usage(&sandbox.id).unwrap_or(0),
+            None => {
+                let log = || sandbox.dir().map_or(0, |dir| logs::bytes(&dir));
+                running += sandbox.runtime.disk_usage(&sandbox.id).map_or(0, |files| files + log());
+            }
         }
     }
+    let processes =
+        sandboxes.iter().flat_map(|sandbox| sandbox.runtime.checkpoint_processes(&sandbox.id));
+    running += unlinked::bytes(processes, volumes.state_dir());
     running + ended.bytes() + volumes.pod_usage_bytes(pod)
 }
 

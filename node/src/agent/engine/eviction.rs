@@ -61,9 +61,9 @@ impl Engine {
             let priority = spec.priority.unwrap_or(0);
             let requested = requested_disk_bytes(spec);
             let excess = used.saturating_sub(requested);
-            // A stopped pod writes nothing, and is guaranteed to keep its files.
-            let is_evictable =
-                excess > excess_min && priority < PRIORITY_CRITICAL && !phase.is_halted();
+            // A stopped or hibernated pod writes nothing, and is guaranteed to keep its files.
+            let keeps_files = phase.is_halted() || self.pods.get(uid)?.hibernation.holds_files();
+            let is_evictable = excess > excess_min && priority < PRIORITY_CRITICAL && !keeps_files;
             // Terminating pods rank first, because their space is about to be freed.
             let rank = (!phase.is_terminating(), priority, Reverse(excess));
             is_evictable.then_some((rank, (uid, phase, *used, requested)))

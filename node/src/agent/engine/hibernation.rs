@@ -4,6 +4,7 @@
 mod containers;
 mod import;
 mod inodes;
+mod space;
 mod status;
 mod stopped;
 
@@ -53,6 +54,8 @@ pub(crate) struct HibernationState {
     is_known: bool,
     /// Whether the pod had a checkpoint and lost it, which it has yet to report.
     is_memory_lost: bool,
+    /// The size of the checkpoint; an estimate while it is being written.
+    checkpoint_bytes: u64,
     restored: RestoredContainers,
 }
 
@@ -101,7 +104,7 @@ impl Engine {
             return true;
         }
         if !is_requested(&desired) {
-            return state.is_backing_off;
+            return state.is_backing_off || self.delay_wake_under_pressure(uid);
         }
         // The next wake tries again at once.
         (state.restore_failure, state.failures, state.is_backing_off) = (None, 0, false);
@@ -179,13 +182,19 @@ impl Engine {
             ids.push(SandboxId::new(uid, container.attempt));
         }
         pod.hibernation.save_failure = None;
+        pod.hibernation.checkpoint_bytes = ids.iter().map(|id| runtime.checkpoint_bytes(id)).sum();
         let reply = self.sandbox_tasks.reply(pod, pod.attempt);
         let lock = serial::enqueue(&pod.serial);
         self.set_stage(uid, Stage::Saving);
         let desired = self.desired.get(uid).cloned();
+        let quota = self.checkpoint_quota(uid);
         self.sandbox_tasks.spawn("hibernate", async move {
             let _guard = lock.await;
-            if let Err(refusal) = inodes::check_idle(desired.as_deref(), &*runtime, &ids).await {
+            let checks = async {
+                inodes::check_idle(desired.as_deref(), &*runtime, &ids).await?;
+                Box::pin(quota.check(&*runtime, &ids)).await
+            };
+            if let Err(refusal) = checks.await {
                 return reply
                     .report(Progress::Hibernation(HibernationEvent::Saved(Err(refusal))))
                     .await;
@@ -395,6 +404,11 @@ impl Engine {
     fn set_stage(&mut self, uid: &Uid, stage: Stage) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         pod.hibernation.stage = stage;
+        pod.hibernation.checkpoint_bytes = match stage {
+            Stage::Awake | Stage::Fetching => 0,
+            Stage::Saving => pod.hibernation.checkpoint_bytes,
+            Stage::Hibernated => checkpoint(pod).map_or(0, |checkpoint| checkpoint.disk_bytes()),
+        };
         pod.hibernation.restored = RestoredContainers::default();
         let residence = match stage {
             Stage::Awake => Residence::InMemory,

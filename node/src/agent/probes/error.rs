@@ -41,8 +41,6 @@ pub(super) enum Error {
     HeaderValue(#[from] http::header::InvalidHeaderValue),
     #[error(transparent)]
     ServerName(#[from] rustls_pki_types::InvalidDnsNameError),
-    #[error(transparent)]
-    TlsSettings(#[from] rustls::Error),
     #[error("TLS handshake failed: {0}")]
     TlsHandshake(io::Error),
     #[error("invalid HTTP response: {0}")]

@@ -3,15 +3,11 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
+use boss_base::tls::Trust;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header, response::Parts};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
-use rustls::{
-    ClientConfig, DigitallySignedStruct, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, ring::default_provider},
-};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{action::Get, error::Error, url::Url};
@@ -77,7 +73,7 @@ async fn send(stream: Connection, url: &Url, mut headers: HeaderMap) -> Result<S
         return exchange(stream, request).await.map(SendOutcome::Response);
     }
     let name = ServerName::try_from(url.host.clone())?;
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(insecure_tls_config()?));
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(Trust::any().client_config()));
     match connector.connect(name, stream).await {
         Ok(stream) => exchange(stream, request).await.map(SendOutcome::Response),
         Err(error) => Ok(SendOutcome::TlsFailed(error)),
@@ -137,51 +133,4 @@ async fn exchange(
         }
     };
     Ok(response.into_parts().0)
-}
-
-/// Builds a TLS configuration that accepts any certificate.
-fn insecure_tls_config() -> Result<ClientConfig, Error> {
-    let provider = Arc::new(default_provider());
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(AcceptAnyCertificate(provider));
-    Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
-}
-
-#[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
 }

@@ -57,6 +57,7 @@ pub(in crate::agent) async fn serve(
             }
             Some(Body::Store(request)) => response.uids.push(fetcher.store(&request).await?),
             Some(Body::List(_)) => response.uids = images.intact_snapshot_uids().await?,
+            Some(Body::Verify(call)) => response.uids = images.verify_snapshots(call.uids).await?,
             Some(Body::Review(_)) => fetcher.review().await,
             Some(Body::Describe(name)) => {
                 response.content = Some(images.describe(&name).await?);

@@ -87,7 +87,7 @@ impl Events {
         self.emit_for_object(object, severity, reason, message);
     }
 
-    fn emit_for_object(
+    pub(crate) fn emit_for_object(
         &self,
         object: v1::ObjectReference,
         severity: Severity,

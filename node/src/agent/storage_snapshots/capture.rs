@@ -67,7 +67,7 @@ impl BlobSink {
             None => store.put(dir, id, &blob),
             Some(upload) if upload.is_deferring => {
                 upload.deferred.push(id);
-                upload.scratch.put(id, &blob)
+                store.put_temporary(&upload.scratch.0, id, &blob)
             }
             Some(upload) => upload.output.send_data(blob),
         }

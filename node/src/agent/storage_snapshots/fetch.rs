@@ -1,12 +1,13 @@
 //! Fetches the blobs of a snapshot through a server: to store a copy, or to restore its files.
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
-use boss_base::files::sync_directory;
+use boss_base::files::{create_private_directory, sync_directory};
 use boss_chunks::{BLOB_BYTES_MAX, BlobId, Index, Key};
 use boss_client::Session;
 use boss_proto::{
     ids::ServerId,
+    quantity::Bytes,
     storage_snapshots,
     v1::{self, StorageSnapshotName, storage_blobs_client::StorageBlobsClient},
 };
@@ -113,24 +114,34 @@ impl StorageSnapshots {
         let digest = remote.digest()?;
         // The manifest stays, so that the next snapshot of the restored files can be incremental.
         let index = self.fetch_manifest(locked, remote).await?;
+        // The packs stay after an interrupted download, so that the next attempt resumes it.
+        let scratch = locked.dir.join(SCRATCH_DIR);
         let prepare = move |store: &SnapshotStore, dir: &Path| {
-            let scratch = Scratch::create(dir.join(SCRATCH_DIR))?;
-            for id in index.manifest.iter().chain([&digest]).map(BlobId::to_string) {
-                fs::hard_link(dir.join(&id), scratch.0.join(id))?;
-            }
-            let mut missing = index.packs;
-            missing.retain(|id| !store.link(&scratch.0, *id));
-            Ok((Arc::new(scratch), missing))
+            let scratch = dir.join(SCRATCH_DIR);
+            create_private_directory(&scratch)?;
+            let mut missing = [index.packs, index.manifest, vec![digest]].concat();
+            missing.retain(|id| !store.link(&scratch, *id));
+            Ok(missing)
         };
-        let (scratch, missing) = self.run_locked(locked, prepare).await?;
+        let missing = self.run_locked(locked, prepare).await?;
         self.download(locked, remote, missing, Some(&scratch)).await?;
+        let size = remote.snapshot.status.as_ref().map_or("", |status| &status.size);
+        let Bytes(bytes) = size.parse().unwrap_or_default();
+        self.store().ledger().ensure(destination, bytes).await?;
         let destination = destination.to_owned();
-        self.run_locked(locked, move |_, _| {
+        self.run_locked(locked, move |store, _| {
+            let scratch = Scratch(scratch);
             if destination.exists() {
                 return Ok(());
             }
             create_atomically(&destination, |partial| {
-                boss_chunks::restore(&scratch.0, &key, digest, partial)
+                boss_chunks::restore(
+                    &scratch.0,
+                    &key,
+                    digest,
+                    partial,
+                    store.ledger().room_in(partial),
+                )
             })
         })
         .await
@@ -201,21 +212,23 @@ impl StorageSnapshots {
         locked: &Locked,
         remote: &Remote,
         ids: Vec<BlobId>,
-        scratch: Option<&Arc<Scratch>>,
+        scratch: Option<&Path>,
     ) -> Result<(), Error> {
         let download = |id: BlobId| async move {
             let read = timeout(READ_TIMEOUT, Box::pin(remote.read(id))).await;
             let blob =
                 read.map_err(|_| Error::unavailable("the transfer of a blob has stalled"))??;
-            let scratch = scratch.cloned();
+            let scratch = scratch.map(Path::to_owned);
             self.run_locked(locked, move |store, dir| {
                 if BlobId::of(&blob) != id {
                     return Err(Error::unavailable(format!(
                         "blob {id} has arrived corrupt: try again"
                     )));
                 }
-                Ok(scratch
-                    .map_or_else(|| store.put(dir, id, &blob), |scratch| scratch.put(id, &blob))?)
+                Ok(scratch.map_or_else(
+                    || store.put(dir, id, &blob),
+                    |scratch| store.put_temporary(&scratch, id, &blob),
+                )?)
             })
             .await
         };

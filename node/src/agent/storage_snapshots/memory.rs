@@ -13,7 +13,7 @@ use std::{
 
 use nix::unistd::{SysconfVar, sysconf};
 
-use crate::volumes::snapshots::check_free_space;
+use crate::disk::Ledger;
 
 /// The number of pages that are read at once.
 const BATCH_PAGES: usize = 256;
@@ -28,7 +28,11 @@ const EXCLUSIVE: u64 = 1 << 56;
 const SPARSENESS_MAX: u64 = 4_096;
 
 /// Writes a file to `dir` for each process that `processes` lists. Blocks.
-pub(super) fn copy(processes: impl Fn() -> Vec<u32>, dir: &Path) -> io::Result<()> {
+pub(super) fn copy(
+    processes: impl Fn() -> Vec<u32>,
+    ledger: &Ledger,
+    dir: &Path,
+) -> io::Result<()> {
     for pid in processes() {
         // The process may have exited, and one outside the container may have its PID by now.
         if let Ok(process) = Process::open(pid)
@@ -36,7 +40,7 @@ pub(super) fn copy(processes: impl Fn() -> Vec<u32>, dir: &Path) -> io::Result<(
         {
             let mut file = File::create(dir.join(pid.to_string()))?;
             process.read_pages(|pages| {
-                check_free_space(dir, pages.len())?;
+                ledger.ensure_blocking(dir, pages.len())?;
                 file.write_all(pages)
             })?;
         }
@@ -134,10 +138,10 @@ mod tests {
         let pid = std::process::id();
         let dir = tempfile::tempdir().unwrap();
         let listed_once = std::cell::Cell::new(vec![pid]);
-        copy(|| listed_once.take(), dir.path()).unwrap();
+        copy(|| listed_once.take(), &Ledger::default(), dir.path()).unwrap();
         assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 
-        copy(|| vec![u32::MAX, pid], dir.path()).unwrap();
+        copy(|| vec![u32::MAX, pid], &Ledger::default(), dir.path()).unwrap();
         let copied = std::fs::read(dir.path().join(pid.to_string())).unwrap();
         assert!(copied.windows(heap.len()).any(|window| window == heap));
     }

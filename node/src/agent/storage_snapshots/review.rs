@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(600);
 /// The delay before a failed review is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The maximum number of uids in one request.
-const UIDS_MAX: usize = 2_000;
+pub(super) const UIDS_MAX: usize = 2_000;
 
 impl StorageSnapshots {
     /// Spawns the task that reviews the snapshots, now and at intervals.

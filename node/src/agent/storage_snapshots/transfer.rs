@@ -16,8 +16,9 @@ use super::{
     fetch::create_atomically, memory,
 };
 use crate::{
-    agent::sandbox_index::SandboxIndex,
-    volumes::snapshots::{Scratch, SnapshotStore, check_free_space},
+    agent::{sandbox::Sandbox, sandbox_index::SandboxIndex},
+    disk::Ledger,
+    volumes::snapshots::{Scratch, SnapshotStore},
 };
 
 /// The manifest of what was sent, in the directory of the snapshot on the source.
@@ -40,6 +41,7 @@ impl StorageSnapshots {
             return Ok(captured);
         }
         let mut source = self.open_source(&call.source.unwrap_or_default(), index).await?;
+        self.add_memory_volumes(&mut source);
         let seeds = self.add_memory_as_seeds(&locked, &mut source).await;
         let memory = source.has_memory();
         let captured_at_ms = self.clock.unix_millis();
@@ -69,6 +71,18 @@ impl StorageSnapshots {
         .await
     }
 
+    /// Adds the volumes in memory of a stopped pod, which has no checkpoint to carry them.
+    fn add_memory_volumes(&self, source: &mut OpenSource) {
+        let Some(export) = source.export.as_mut().filter(|export| !export.has_memory) else {
+            return;
+        };
+        let Sandbox { runtime, id, .. } = &export.sandbox;
+        if runtime.inspect(id).is_ok_and(|record| record.exit.is_some()) {
+            export.roots.extend(self.volumes.memory_roots(&id.pod_uid()));
+            source.files = Arc::new(Source::new(export.roots.clone()));
+        }
+    }
+
     /// Adds the memory of a running container to the source, so that only its changes are sent
     /// while the pod is paused. The result holds the files.
     async fn add_memory_as_seeds(
@@ -78,9 +92,13 @@ impl StorageSnapshots {
     ) -> Option<Scratch> {
         let export = source.export.as_ref().filter(|export| !export.has_memory)?;
         let sandbox = export.sandbox.clone();
-        let copied = self.run_locked(locked, move |_, dir| {
+        let copied = self.run_locked(locked, move |store, dir| {
             let seeds = Scratch::create(dir.join(SCRATCH_DIR))?;
-            memory::copy(|| sandbox.runtime.checkpoint_processes(&sandbox.id), &seeds.0)?;
+            memory::copy(
+                || sandbox.runtime.checkpoint_processes(&sandbox.id),
+                store.ledger(),
+                &seeds.0,
+            )?;
             Ok(seeds)
         });
         let seeds = copied.await.inspect_err(|error| {
@@ -127,9 +145,8 @@ impl StorageSnapshots {
                 state.is_complete = false;
             })?;
             create_private_directory(&dir.join(FILES_DIR))?;
-            let mut receiver = Receiver::open(&dir.join(FILES_DIR))?;
+            let mut receiver = Receiver::open(&dir.join(FILES_DIR), store.ledger().room_in(dir))?;
             while !batch.is_empty() {
-                check_free_space(dir, batch.len())?;
                 receiver.apply(&batch)?;
                 batch = input.blocking_recv().ok_or_else(interrupted)?;
             }
@@ -162,7 +179,9 @@ impl StorageSnapshots {
             }
             match fs::rename(&files, &destination) {
                 Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                    create_atomically(&destination, |partial| copy(&files, partial))?;
+                    create_atomically(&destination, |partial| {
+                        copy(&files, partial, store.ledger())
+                    })?;
                 }
                 renamed => {
                     renamed.and_then(|()| destination.parent().map_or(Ok(()), sync_directory))?
@@ -175,13 +194,13 @@ impl StorageSnapshots {
 }
 
 /// Copies the roots in `from` to another file system.
-fn copy(from: &Path, to: &Path) -> Result<(), boss_chunks::Error> {
+fn copy(from: &Path, to: &Path, ledger: &Ledger) -> Result<(), boss_chunks::Error> {
     let mut roots = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         roots.push((entry.file_name().to_string_lossy().into_owned(), entry.path()));
     }
-    let mut receiver = Receiver::open(to)?;
+    let mut receiver = Receiver::open(to, ledger.room_in(to))?;
     let mut apply = |batch: Vec<u8>| receiver.apply(&batch).map_err(io::Error::other);
     boss_chunks::send(&Source::new(roots), &Manifest::default(), &mut apply)?;
     receiver.finish()

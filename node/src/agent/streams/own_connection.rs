@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
 
-use super::{StreamContext, channels::StreamChannels, from_node, legacy, tunnel};
+use super::{StreamContext, channels::StreamChannels, from_node, tunnel};
 
 /// The maximum number of concurrent connections; each holds a few messages in memory.
 const CONNECTIONS_MAX: usize = 128;
@@ -41,7 +41,7 @@ pub(super) enum NotReached {
 
 /// Returns the purposes to announce in `Hello`.
 pub(in crate::agent) fn purposes() -> Vec<String> {
-    legacy::PURPOSES.into_iter().chain([Tunnel::NAME]).map(str::to_owned).collect()
+    vec![Tunnel::NAME.to_owned()]
 }
 
 /// The connections that were requested in one session. They end with it.
@@ -104,11 +104,13 @@ impl DialRequest {
         let incoming = self.dial(frames(&self.open, responses, end_receiver)).await?;
         let Some(incoming) = incoming else { return Ok(()) };
         let start = self.open.start.unwrap_or_default();
-        let work = match &*start.purpose {
-            Tunnel::NAME => Ok(tunnel::run(self.context, channels).map(Ok).boxed()),
-            _ => legacy::start(&self.context, start, channels),
+        let work = async {
+            if start.purpose != Tunnel::NAME {
+                return Err(super::Error::UnknownPurpose(start.purpose));
+            }
+            Box::pin(tunnel::run(self.context, channels)).await;
+            Ok(())
         };
-        let work = async { work?.await };
         let mut forwarding = std::pin::pin!(forward_input(incoming, sender));
         let result = tokio::select! {
             result = work => result,

@@ -4,6 +4,7 @@
 use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     accounting::CollectUsage,
+    disk::DiskUsage,
     ids::Uid,
     streams::{
         Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Inventory, Logs,
@@ -64,6 +65,7 @@ pub(super) fn route(name: &str) -> Option<Route> {
             Stream(|call| ExecStream::serve(call, |start| &start.container, ExecStream::run))
         }
         CollectUsage::NAME => Stream(collect_usage),
+        DiskUsage::NAME => Stream(disk_usage),
         EgressLog::NAME => Stream(network::egress_log),
         EnforceNetwork::NAME => Stream(network::enforce),
         Images::NAME => Stream(images),
@@ -176,6 +178,20 @@ fn collect_usage(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
         let Some(accounting) = accounting else { return Ok(()) };
         let batch = accounting.collect(request.recorded_batch_id).await?;
         output.send(&batch).await.map_err(std::io::Error::other)
+    }))
+}
+
+fn disk_usage(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let images = call.context.images.clone();
+    let state_dir =
+        call.context.claims.as_ref().map(|claims| claims.volumes.state_dir().to_owned());
+    let output = call.channels.output::<DiskUsage>();
+    Ok(box_handler(async move {
+        let report = match state_dir {
+            Some(state_dir) => Box::pin(images.ledger().report(&state_dir)).await?,
+            None => Default::default(),
+        };
+        output.send(&report).await.map_err(std::io::Error::other)
     }))
 }
 

@@ -8,7 +8,7 @@ mod restore;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -33,7 +33,10 @@ use boss_proto::{
 };
 
 use crate::{
-    agent::storage_snapshots::{self, StorageSnapshots},
+    agent::{
+        status::events::Events,
+        storage_snapshots::{self, StorageSnapshots},
+    },
     volumes::{ClaimStore, Volumes, claim_uid},
 };
 
@@ -63,6 +66,8 @@ pub struct NodeClaims {
     pub tasks: Tasks,
     /// Restores the files of claims.
     pub snapshots: StorageSnapshots,
+    /// Reports failed restores; unset in an agent without events.
+    pub(in crate::agent) events: Arc<OnceLock<Events>>,
     /// The claims for which a task is restoring the files.
     pub(super) restoring: Arc<Mutex<BTreeSet<Uid>>>,
 }

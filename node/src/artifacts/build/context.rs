@@ -53,9 +53,9 @@ impl Images {
         let dir = self.build_dir(Area::Contexts, namespace);
         self.run_build_task(move |store| {
             fs::create_dir_all(&dir)?;
-            let measure = || storage::trim(&dir, Area::Contexts, store.now_s(), &|_| false);
+            let measure = || storage::trim(&dir, Area::Contexts, None, store.now_s(), &|_| false);
             let partial = store.staging_path();
-            let stored = receive(&mut chunks, &partial, &dir, measure);
+            let stored = receive(&mut chunks, &partial, &dir, store.ledger(), measure);
             let _ = fs::remove_file(partial);
             stored
         })
@@ -85,6 +85,7 @@ fn receive(
     chunks: &mut mpsc::Receiver<v1::UploadContextRequest>,
     partial: &Path,
     dir: &Path,
+    ledger: &crate::disk::Ledger,
     measure: impl Fn() -> u64,
 ) -> io::Result<Vec<String>> {
     let mut digests = Vec::new();
@@ -99,7 +100,8 @@ fn receive(
         loop {
             let Some(chunk) = chunks.blocking_recv() else { return Ok(digests) };
             unmeasured_bytes += chunk.data.len() as u64;
-            storage::check_space(dir, used_bytes + unmeasured_bytes)?;
+            storage::check_context_size(used_bytes + unmeasured_bytes)?;
+            ledger.ensure_blocking(dir, chunk.data.len())?;
             hash.update(&chunk.data);
             file.write_all(&chunk.data)?;
             if chunk.end_of_file {

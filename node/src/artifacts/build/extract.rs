@@ -21,6 +21,7 @@ use crate::artifacts::{
     guarded::DiskGuardReader,
     unpack::{self, Archive, HEADER_BYTES_MAX, clean, remove_tree},
 };
+use crate::disk::Ledger;
 
 const BZIP2: &[u8] = b"BZh";
 const XZ: &[u8] = b"\xfd7zXZ\0";
@@ -32,13 +33,19 @@ pub(super) struct TempFiles {
     dir: PathBuf,
     count: u64,
     budget: Budget,
+    ledger: Ledger,
     cancelled: CancellationToken,
 }
 
 impl TempFiles {
     /// `dir` is created when it is needed, and removed on drop.
-    pub(super) fn new(dir: PathBuf, bytes_max: u64, cancelled: CancellationToken) -> Self {
-        Self { dir, count: 0, budget: Budget::without_holes(bytes_max), cancelled }
+    pub(super) fn new(
+        dir: PathBuf,
+        bytes_max: u64,
+        ledger: Ledger,
+        cancelled: CancellationToken,
+    ) -> Self {
+        Self { dir, count: 0, budget: Budget::without_holes(bytes_max), ledger, cancelled }
     }
 
     pub(super) fn create(&mut self) -> io::Result<(File, Kind)> {
@@ -75,7 +82,8 @@ pub(super) fn extract(
     temp_files: &mut TempFiles,
 ) -> io::Result<()> {
     let budget = temp_files.budget.clone();
-    let source = DiskGuardReader::new(open(path)?, path, temp_files.cancelled.clone());
+    let source = DiskGuardReader::new(open(path)?, &temp_files.ledger, path)
+        .until(temp_files.cancelled.clone());
     let mut archive = Archive::new(Bounded { source, budget: budget.clone() });
     loop {
         budget.begin_header(HEADER_BYTES_MAX);

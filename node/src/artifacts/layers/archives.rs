@@ -144,6 +144,23 @@ impl Layers {
         let _ = fs::write(self.layer_dir(name).join(COPY), copy.as_str());
     }
 
+    /// Writes a layer or a file again from its own bytes, if they still have their digest. After a
+    /// power cut, it may be the only copy of the snapshot under a new fork. Blocks.
+    pub(super) fn rebuild(&self, name: &Digest) -> Result<(), Error> {
+        let damaged = || Error::damaged(name.as_str());
+        let archive = self.archive(name).ok_or_else(damaged)?;
+        let source = self.read(name, archive.is_file).map_err(Error::io("read", &self.dir))?;
+        let staged = self.stage(archive.is_file)?;
+        if archive.is_file {
+            staged.write_file(source).map_err(Error::io("write", &self.dir))?;
+            (staged.seal()? == archive).then_some(()).ok_or_else(damaged)?;
+        } else {
+            self.unpack(&archive.digest, source, Budget::new(self.bytes_max), &staged.dir)?;
+        }
+        remove_tree(&self.layer_dir(name)).map_err(Error::io("remove", &self.dir))?;
+        self.commit_staged(name, &staged)
+    }
+
     /// Creates an empty staging directory for a plain file.
     pub(in crate::artifacts) fn stage_file(&self) -> Result<Staged, Error> {
         self.stage(true)
@@ -183,7 +200,7 @@ impl Layers {
         let split = fs::create_dir_all(&root).and_then(|()| Split::create(&dir.join(RECORD)));
         let split = split.map_err(Error::io("write", dir))?;
         let budget = Budget::without_holes(self.bytes_max);
-        let source = DiskGuardReader::new(archive, dir, CancellationToken::new());
+        let source = DiskGuardReader::new(archive, &self.ledger, dir);
         unpack(Bounded { source, budget: budget.clone() }, &budget, &root, self.ownership, &split)?;
         Ok(root)
     }
@@ -199,7 +216,7 @@ impl Layers {
         let split = Split::create(&staged.dir.join(RECORD));
         let split = split.map_err(Error::io("write", &self.dir))?;
         let budget = Budget::without_holes(bytes_max);
-        let source = DiskGuardReader::new(archive, &self.dir, cancelled);
+        let source = DiskGuardReader::new(archive, &self.ledger, &self.dir).until(cancelled);
         let archive = split.tee(Bounded { source, budget: budget.clone() });
         let unpacked = unpack_to_end(archive, &budget, &staged.dir, self.ownership, &split);
         let unpacked = unpacked.map_err(|error| match error {

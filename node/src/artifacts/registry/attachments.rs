@@ -14,8 +14,8 @@ impl Repository {
         suffix: &str,
     ) -> Result<Option<Bytes>, Error> {
         let tag = format!("{}{suffix}", subject.as_str().replace(':', "-"));
-        match self.send(&manifest(Method::GET, &tag)).await {
-            Ok(response) => self.read_document(response, "signatures").await.map(Some),
+        match self.resolve(&tag, None).await {
+            Ok(digest) => self.manifest(&digest).await.map(Some),
             Err(Error::NoSuchImage { .. }) => Ok(None),
             Err(error) => Err(error),
         }

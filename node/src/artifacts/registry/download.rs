@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Read},
-    sync::Arc,
     time::Duration,
 };
 
@@ -11,7 +10,7 @@ use http::StatusCode;
 use http_body_util::BodyExt;
 use tokio::sync::mpsc;
 
-use super::{Repository, blob, retry::Retries};
+use super::{Repository, blob};
 use crate::artifacts::{Error, documents::Descriptor, progress::Layer};
 
 /// A connection that is idle for this long is considered dead.
@@ -65,7 +64,7 @@ impl Repository {
         counts: &Layer,
         reader: mpsc::Sender<Bytes>,
     ) -> Result<(), Error> {
-        let mut retries = Retries::new(Arc::clone(&self.clock));
+        let mut retries = self.retries();
         let mut offset = 0;
         loop {
             let start_offset = offset;
@@ -77,12 +76,12 @@ impl Repository {
                 retries.reset();
             }
             tracing::debug!(blob = %descriptor.digest, offset, problem, "resuming an interrupted download");
-            retries.wait(None).await.map_err(|()| {
+            if !retries.wait(None).await {
                 let size = descriptor.size;
-                self.registry_error(format!(
+                return Err(self.registry_error(format!(
                     "a layer download was interrupted after {offset} of {size} bytes: {problem}"
-                ))
-            })?;
+                )));
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use std::{
 
 use boss_base::{
     tasks::{OnExit, Tasks},
-    tls::system_ca_bundle,
+    tls::Trust,
 };
 use bytes::Bytes;
 use http::{Request, Response, Uri, uri::Scheme};
@@ -32,7 +32,7 @@ use hyper_util::{
 use tokio::net::TcpStream;
 use tower::Service;
 
-use super::{tls, transport_error::TransportError};
+use super::transport_error::TransportError;
 use crate::artifacts::Error;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,11 +67,14 @@ impl Http {
         direct.set_nodelay(true);
         direct.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let route = ProxyConnector { direct, proxies };
-        let system = system_ca_bundle();
-        let config = tls::client_config(system.as_deref().into_iter().chain(ca_file))?;
-        let connector = HttpsConnector::from((route, Arc::new(config)));
+        let mut trust = Trust::system();
+        let has_system_cas = !trust.is_empty();
+        if let Some(path) = ca_file {
+            trust = trust.with_file(path).map_err(Error::io("read the certificates in", path))?;
+        }
+        let connector = HttpsConnector::from((route, Arc::new(trust.client_config())));
         let client = Client::builder(ConnectionExecutor(tasks.clone())).build(connector);
-        Ok(Self { client, has_system_cas: system.is_some() })
+        Ok(Self { client, has_system_cas })
     }
 
     /// Sends one request and waits for the response headers.

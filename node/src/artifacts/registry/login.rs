@@ -1,7 +1,5 @@
 //! Authenticates to a registry, with a password or with a token from the registry's token service.
 
-use std::sync::Arc;
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{
@@ -12,7 +10,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use super::{AGENT, Repository, challenge::Challenge, refusal, retry::Retries};
+use super::{AGENT, Repository, challenge::Challenge, refusal};
 use crate::artifacts::{Error, Login};
 
 const TOKEN_BYTES_MAX: usize = 256 * 1024;
@@ -64,23 +62,25 @@ impl Repository {
         }
         let mut fields = vec![("scope", scope)];
         fields.extend(service.map(|service| ("service", service)));
-        let mut retries = Retries::new(Arc::clone(&self.clock));
+        let mut retries = self.retries();
         loop {
             let request = self.build_token_request(realm, &fields, login)?;
             let response = match self.http.send(request).await {
                 Ok(response) => response,
+                Err(_) if retries.wait(None).await => continue,
                 Err(problem) => {
-                    let problem = format!("its token service {realm}: {problem}");
-                    retries.wait(None).await.map_err(|()| self.registry_error(problem))?;
-                    continue;
+                    return Err(
+                        self.registry_error(format!("its token service {realm}: {problem}"))
+                    );
                 }
             };
             let status = response.status();
-            if status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error() {
+            if boss_base::retry::is_transient(status) {
+                if retries.wait(Some(response.headers())).await {
+                    continue;
+                }
                 let problem = format!("its token service {realm} responded with {status}");
-                let wait = retries.wait(Some(response.headers())).await;
-                wait.map_err(|()| self.registry_error(problem))?;
-                continue;
+                return Err(self.registry_error(problem));
             }
             if !status.is_success() {
                 let reason = refusal::reason(response).await;

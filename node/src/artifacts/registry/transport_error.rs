@@ -55,6 +55,8 @@ impl TransportError {
             Self::NoSystemCas
         } else if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
             Self::Untrusted(text)
+        } else if text.ends_with("Expired") {
+            Self::Connection("its certificate has expired: renew it".to_owned())
         } else {
             Self::Connection(text)
         }

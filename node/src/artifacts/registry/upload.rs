@@ -2,6 +2,7 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
+use boss_base::retry::{Retries, is_transient};
 use bytes::Bytes;
 use futures_util::stream;
 use http::{
@@ -61,13 +62,23 @@ impl Upload {
 impl Repository {
     /// Uploads a blob unless the repository has it.
     pub(in crate::artifacts) async fn put_blob(&self, upload: &Upload) -> Result<(), Error> {
+        let head = RegistryRequest { method: Method::HEAD, ..blob(&upload.digest, 0) };
+        let mut retries = self.retries();
+        // Any other status counts as absent: a repository that does not exist yet may deny reads.
+        while self.exchange(&head).await?.response.status() != StatusCode::OK {
+            // A registry may end the session of an upload that has failed.
+            let url = self.begin_upload(&upload.digest).await?;
+            if self.put(&url, "application/octet-stream", upload, &mut retries).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the URL to which the blob is sent.
+    async fn begin_upload(&self, digest: &Digest) -> Result<String, Error> {
         let path = "blobs/uploads/".to_owned();
         let begin = RegistryRequest { method: Method::POST, path, accept: None, offset: 0 };
-        let head = RegistryRequest { method: Method::HEAD, ..blob(&upload.digest, 0) };
-        // Any other status counts as absent: a repository that does not exist yet may deny reads.
-        if self.exchange(&head).await?.response.status() == StatusCode::OK {
-            return Ok(());
-        }
         let session = self.exchange(&begin).await?;
         let location =
             session.response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
@@ -78,12 +89,7 @@ impl Repository {
             resolve(&base, &location).map_err(|error| self.registry_error(error.to_string()))
         })?;
         let separator = if url.contains('?') { '&' } else { '?' };
-        self.put(
-            &format!("{url}{separator}digest={}", upload.digest),
-            "application/octet-stream",
-            upload,
-        )
-        .await
+        Ok(format!("{url}{separator}digest={digest}"))
     }
 
     /// Uploads a manifest under the image's tag.
@@ -93,10 +99,19 @@ impl Repository {
         upload: &Upload,
     ) -> Result<(), Error> {
         let url = format!("{}/manifests/{}", self.url, self.image.version());
-        self.put(&url, media_type, upload).await
+        let mut retries = self.retries();
+        while !self.put(&url, media_type, upload, &mut retries).await? {}
+        Ok(())
     }
 
-    async fn put(&self, url: &str, media_type: &str, upload: &Upload) -> Result<(), Error> {
+    /// Returns `false` once a transient failure has been waited for.
+    async fn put(
+        &self,
+        url: &str,
+        media_type: &str,
+        upload: &Upload,
+        retries: &mut Retries,
+    ) -> Result<bool, Error> {
         if url.starts_with("http://") && !self.is_plain_http {
             return Err(self.registry_error(format!("it requires an upload without TLS, to {url}")));
         }
@@ -115,12 +130,18 @@ impl Repository {
             }
             let request = request.body(upload.body());
             let request = request.map_err(|error| self.registry_error(error.to_string()))?;
-            let response = self.http.send_with_timeout(request, timeout).await;
-            let response = response.map_err(|error| self.registry_error(error.to_string()))?;
+            let response = match self.http.send_with_timeout(request, timeout).await {
+                Ok(response) => response,
+                Err(_) if retries.wait(None).await => return Ok(false),
+                Err(error) => return Err(self.registry_error(error.to_string())),
+            };
+            let headers = response.headers().clone();
             match response.status() {
-                status if status.is_success() => return Ok(()),
+                status if status.is_success() => return Ok(true),
+                status if is_transient(status) && retries.wait(Some(&headers)).await => {
+                    return Ok(false);
+                }
                 StatusCode::UNAUTHORIZED if std::mem::take(&mut may_log_in) => {
-                    let headers = response.headers().clone();
                     self.log_in(&origin, &headers).await?;
                 }
                 _ => return Err(self.upload_error(Reply { origin, response }).await),

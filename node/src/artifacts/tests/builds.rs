@@ -153,7 +153,7 @@ async fn context_files_belong_to_one_namespace_and_expire_unless_they_are_used()
     }
     assert_eq!(images.missing_context_files("other", used.clone()).await.unwrap(), used);
     assert!(images.missing_context_files(NAMESPACE, used.clone()).await.unwrap().is_empty());
-    images.collect_build_files(|_| false).await.unwrap();
+    images.collect_build_files().await.unwrap();
     let both = [used, unused.clone()].concat();
     assert_eq!(images.missing_context_files(NAMESPACE, both).await.unwrap(), unused);
 }

@@ -62,7 +62,7 @@ async fn a_pull_that_fills_the_disk_leaves_no_partial_data() {
     let images = Images::open(settings(disk.path(), server.registries())).unwrap();
     let error = pull(&images, &server, "large").await.unwrap_err();
     assert!(matches!(error, Error::DiskFull(_)), "{error}");
-    assert!(error.to_string().contains("bossctl image prune"), "{error}");
+    assert!(error.to_string().contains("bossctl df"), "{error}");
     assert_eq!(images.list(), []);
     for subdir in ["new", "layers"] {
         assert_eq!(fs::read_dir(disk.path().join(subdir)).unwrap().count(), 0, "{subdir}");
@@ -91,7 +91,7 @@ async fn above_the_high_watermark_the_least_recently_used_images_are_collected()
     clock.advance(Duration::from_secs(10));
     let _used = images.hold(&images.list()[2].digest).unwrap();
     let mut changes = images.changes();
-    images.start_gc();
+    images.start_gc(None);
     changes.changed().await.unwrap();
     assert_eq!(tags(&images), ["used", "new", "imported"]);
 }
@@ -107,14 +107,42 @@ fn tags(images: &Images) -> Vec<String> {
     images.list().into_iter().map(tag).collect()
 }
 
-/// Starts a pull that fits on no disk, so that every collectable image is removed.
-async fn collect_all(images: &Images, server: &RegistryServer) {
+/// Has the ledger remove all that it may.
+async fn collect_all(images: &Images, dir: &Path) {
+    images.start_gc(None);
+    images.ledger().free_until(dir, || false).await;
+}
+
+#[tokio::test]
+async fn a_pull_removes_unused_images_only_if_it_then_fits() {
+    let Some(disk) = SmallDisk::mount(20) else { return };
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let images = Images::open(settings(disk.path(), server.registries())).unwrap();
+    images.start_gc(None);
+    server.push("old", &[layer_of_size(10, b'o')]);
+    pull(&images, &server, "old").await.unwrap();
     let mut manifest: Value = serde_json::from_slice(&blobs(&layers()).pop().unwrap().1).unwrap();
     manifest["layers"][0]["size"] = json!(1_u64 << 60);
     server.push("huge", &layers());
     server.push_manifest("huge", manifest.to_string().into());
-    let error = pull(images, server, "huge").await.unwrap_err();
+    let error = pull(&images, &server, "huge").await.unwrap_err();
     assert!(matches!(error, Error::DiskFull(_)), "{error}");
+    assert_eq!(tags(&images), ["old"]);
+    // Its compressed size is tiny, so the room is made while it is unpacked.
+    server.push("new", &[layer_of_size(12, b'n')]);
+    pull(&images, &server, "new").await.unwrap();
+    assert_eq!(tags(&images), ["new"]);
+}
+
+#[tokio::test]
+async fn reserved_space_is_not_granted_twice() {
+    let Some(disk) = SmallDisk::mount(20) else { return };
+    let ledger = crate::disk::Ledger::default();
+    let first = ledger.reserve(disk.path(), 12 << 20).await.unwrap();
+    let refused = ledger.reserve(disk.path(), 12 << 20).await.unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);
+    drop(first);
+    ledger.ensure(disk.path(), 12 << 20).await.unwrap();
 }
 
 #[tokio::test]
@@ -132,7 +160,7 @@ async fn an_imported_image_is_not_collected_to_make_room_for_a_pull() {
         pull(&images, &server, tag).await.unwrap();
     }
     let images = open();
-    collect_all(&images, &server).await;
+    collect_all(&images, dir.path()).await;
     assert_eq!(tags(&images), ["imported"]);
     assert_eq!(images.prune().await.unwrap().images.len(), 1);
 }
@@ -165,7 +193,7 @@ async fn an_image_of_an_older_agent_is_collected_only_if_it_is_known_to_be_pulle
     fs::write(dir.path().join("index.json"), index.to_string()).unwrap();
     let images = Images::open(settings(dir.path(), server.registries())).unwrap();
     pull(&images, &server, "confirmed").await.unwrap();
-    collect_all(&images, &server).await;
+    collect_all(&images, dir.path()).await;
     assert_eq!(tags(&images), ["unknown"]);
 }
 

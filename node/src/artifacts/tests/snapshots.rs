@@ -188,6 +188,7 @@ async fn snapshot_blobs_are_hidden_from_images_and_removed_only_with_the_snapsho
     let review = |deleted: &[&str]| v1::SnapshotReview {
         deleted: deleted.iter().map(|uid| (*uid).to_owned()).collect(),
         unassigned: vec!["uid".to_owned()],
+        ..Default::default()
     };
     images.remove_snapshots(review(&[])).await.unwrap();
     let (guard, _) = images.snapshot("uid").expect("a recently used snapshot is kept");

@@ -15,11 +15,10 @@ use std::{
 use boss_base::{
     open_files,
     tasks::{OnExit, Tasks},
-    tls::{Slot, Slots, system_ca_bundle},
+    tls::{Slot, Slots, Trust},
 };
 use rustix::process::{DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setsid};
-use rustls::{ClientConfig, RootCertStore, client::Resumption};
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls::{ClientConfig, client::Resumption};
 use socket2::{Domain, Socket, Type};
 use tokio::{net::TcpListener, process::Command};
 
@@ -127,7 +126,7 @@ async fn serve(dir: PathBuf) -> io::Result<()> {
     let proxy = Arc::new(Proxy {
         dir,
         tasks: Tasks::new(),
-        tls: client_config()?,
+        tls: client_config(),
         reserved: Slots::new(usize::MAX, RESERVED_PER_POD),
         shared: Slots::new((descriptors / 8).min(SHARED_MAX) as usize, SHARED_PER_POD_MAX),
     });
@@ -150,19 +149,11 @@ fn inherited(descriptor: BorrowedFd<'_>) -> io::Result<TcpListener> {
     TcpListener::from_std(listener)
 }
 
-fn client_config() -> io::Result<ClientConfig> {
-    let pem = system_ca_bundle().and_then(|path| std::fs::read(path).ok()).unwrap_or_default();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+fn client_config() -> ClientConfig {
+    let mut config = Trust::system().client_config();
     // Tenants must not share sessions.
     config.resumption = Resumption::disabled();
-    Ok(config)
+    config
 }
 
 async fn accept(listener: TcpListener, proxy: Arc<Proxy>) {

@@ -10,7 +10,8 @@ use std::{
 use boss_proto::intent::Reason;
 use boss_sandbox::{
     SandboxId, Spec,
-    checkpoint::{self, Checkpoint, Restore, SaveRequest},
+    cgroup::Freezer,
+    checkpoint::{self, Checkpoint, Purpose, Restore, SaveRequest},
     control::{Connection, Feature, Report, Request},
 };
 
@@ -31,6 +32,17 @@ const LARGE_FILES_MAX: usize = 16;
 pub(super) async fn require(criu: &Criu, reason: Reason) -> Result<PathBuf, Error> {
     let message = "the node has no working CRIU: `bossctl doctor` says how to install it";
     criu.program().await.ok_or_else(|| Error::sandbox(reason, message))
+}
+
+/// Returns the request to save one container, without causing disk pressure.
+pub(super) fn request(
+    criu: PathBuf,
+    checkpoint: Checkpoint,
+    freezer: Freezer,
+    purpose: Purpose,
+) -> SaveRequest {
+    let free_bytes_min = checkpoint.dir().parent().map_or(0, crate::pressure::disk_threshold);
+    SaveRequest { criu, checkpoint, freezer, purpose, free_bytes_min, pod: None }
 }
 
 /// Has the monitor of the sandbox in `dir` write a checkpoint.

@@ -81,15 +81,17 @@ fn plan_requests(
         let has_namespaces = index == namespace_owner || has_user_namespace;
         let name = plan.spec.container;
         let request = SaveRequest {
-            criu: criu.to_owned(),
-            checkpoint: pod.container(&name),
-            freezer,
-            purpose: Purpose::Hibernation,
             pod: Some(PodSave {
                 checkpoint: pod.clone(),
                 saves_namespaces: has_namespaces,
                 skipped_volumes: skipped_volumes(&volumes, index),
             }),
+            ..checkpoints::request(
+                criu.to_owned(),
+                pod.container(&name),
+                freezer,
+                Purpose::Hibernation,
+            )
         };
         ContainerRequest { container: SavedPodContainer { name, has_namespaces }, dir, request }
     };

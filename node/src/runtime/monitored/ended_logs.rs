@@ -1,6 +1,6 @@
 //! Limits the total disk space of the logs of exited sandboxes, because pods that are never deleted
-//! would otherwise fill the node's disk. The oldest logs are removed first; the newest is always
-//! kept, whatever its size.
+//! would otherwise fill the node's disk. The namespace that has most loses its oldest logs first; the
+//! newest log is always kept, whatever its size.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,8 +28,13 @@ pub struct EndedLogs {
 struct RetainedLogs {
     /// The providers whose sandboxes from previous agents have been counted.
     scanned_providers: BTreeSet<String>,
-    /// The log sizes, ordered by exit time.
-    bytes: BTreeMap<(u64, SandboxId), u64>,
+    /// The logs, ordered by exit time.
+    logs: BTreeMap<(u64, SandboxId), Log>,
+}
+
+struct Log {
+    namespace: String,
+    bytes: u64,
 }
 
 impl EndedLogs {
@@ -41,7 +46,7 @@ impl EndedLogs {
 
     /// Stops tracking a log that was removed with its directory.
     pub(super) fn forget(&self, id: &SandboxId) {
-        self.retained().bytes.retain(|(_, other), _| other != id);
+        self.retained().logs.retain(|(_, other), _| other != id);
     }
 
     /// Marks the provider as scanned. Returns true the first time.
@@ -49,8 +54,8 @@ impl EndedLogs {
         self.retained().scanned_providers.insert(provider.to_owned())
     }
 
-    fn add(&self, log: (u64, SandboxId), bytes: u64) {
-        self.retained().bytes.insert(log, bytes);
+    fn add(&self, key: (u64, SandboxId), log: Log) {
+        self.retained().logs.insert(key, log);
     }
 
     fn take_excess(&self) -> Vec<SandboxId> {
@@ -71,11 +76,9 @@ impl Monitored {
             return;
         }
         if ended_logs.mark_scanned(self.provider.name()) {
-            self.existing_ended_logs().into_iter().for_each(|(log, bytes)| {
-                ended_logs.add(log, bytes);
-            });
+            self.existing_ended_logs().into_iter().for_each(|(key, log)| ended_logs.add(key, log));
         }
-        ended_logs.add((exit.finished_at_us, id.clone()), bytes(&self.dir(id)));
+        ended_logs.add((exit.finished_at_us, id.clone()), self.log(id));
         let now_us = self.settings.clock.unix_millis() * 1_000;
         for id in ended_logs.take_excess() {
             let notice = format!(
@@ -88,27 +91,37 @@ impl Monitored {
         }
     }
 
-    fn existing_ended_logs(&self) -> Vec<((u64, SandboxId), u64)> {
+    fn existing_ended_logs(&self) -> Vec<((u64, SandboxId), Log)> {
         let ended = self.list(None).unwrap_or_default().into_iter().filter_map(|id| {
             let exit = self.read_exit(&id).ok().flatten()?;
-            let bytes = bytes(&self.dir(&id));
-            Some(((exit.finished_at_us, id), bytes))
+            let log = self.log(&id);
+            Some(((exit.finished_at_us, id), log))
         });
         ended.collect()
+    }
+
+    fn log(&self, id: &SandboxId) -> Log {
+        let namespace = self.read_plan(id).ok().flatten().map(|plan| plan.spec.namespace);
+        Log { namespace: namespace.unwrap_or_default(), bytes: bytes(&self.dir(id)) }
     }
 }
 
 impl RetainedLogs {
-    /// Removes and returns the oldest entries until the rest fit.
+    /// Removes and returns entries until the rest fit.
     fn take_excess(&mut self, bytes_max: u64) -> Vec<SandboxId> {
-        let mut total: u64 = self.bytes.values().sum();
         let mut excess = Vec::new();
-        while total > bytes_max
-            && self.bytes.len() > 1
-            && let Some(((_, id), bytes)) = self.bytes.pop_first()
-        {
-            total -= bytes;
-            excess.push(id);
+        while self.logs.values().map(|log| log.bytes).sum::<u64>() > bytes_max {
+            let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
+            for log in self.logs.values() {
+                *totals.entry(&log.namespace).or_default() += log.bytes;
+            }
+            let most = totals.values().copied().max();
+            let mut older = self.logs.iter().take(self.logs.len() - 1);
+            let is_of_largest = |log: &Log| totals.get(&*log.namespace).copied() == most;
+            let Some((key, _)) = older.find(|(_, log)| is_of_largest(log)) else { break };
+            let key = key.clone();
+            self.logs.remove(&key);
+            excess.push(key.1);
         }
         excess
     }
@@ -118,29 +131,30 @@ impl RetainedLogs {
 mod tests {
     use super::*;
 
-    #[test]
-    fn oldest_logs_are_evicted_until_the_rest_fit_and_the_newest_is_kept() {
-        let id = |uid: &str| SandboxId { uid: uid.to_owned(), attempt: 1 };
-        let retained_logs = |sizes: &[(u64, &str, u64)]| RetainedLogs {
-            scanned_providers: BTreeSet::new(),
-            bytes: sizes
-                .iter()
-                .map(|(exit_time, uid, bytes)| ((*exit_time, id(uid)), *bytes))
-                .collect(),
-        };
-        let logs = [(3, "new", 50), (1, "old", 60), (2, "middle", 40)];
-        assert_eq!(retained_logs(&logs).take_excess(150), []);
-        assert_eq!(retained_logs(&logs).take_excess(149), [id("old")]);
-        assert_eq!(retained_logs(&logs).take_excess(10), [id("old"), id("middle")]);
+    /// Returns the indexes of the logs that are removed, of logs that are given oldest first.
+    fn removed(logs: &[(&str, u64)], bytes_max: u64) -> Vec<u32> {
+        let retained = EndedLogs::with_limit(bytes_max);
+        for ((namespace, bytes), attempt) in logs.iter().zip(0..) {
+            let id = SandboxId { uid: "pod".to_owned(), attempt };
+            let log = Log { namespace: (*namespace).to_owned(), bytes: *bytes };
+            // Each provider has a clone.
+            retained.clone().add((attempt.into(), id), log);
+        }
+        retained.take_excess().iter().map(|id| id.attempt).collect()
     }
 
     #[test]
-    fn providers_of_a_node_share_one_limit() {
-        let process_logs = EndedLogs::with_limit(100);
-        let container_logs = process_logs.clone();
-        let id = |uid: &str| SandboxId { uid: uid.to_owned(), attempt: 1 };
-        process_logs.add((1, id("process")), 60);
-        container_logs.add((2, id("container")), 60);
-        assert_eq!(container_logs.take_excess(), [id("process")]);
+    fn oldest_logs_are_evicted_until_the_rest_fit_and_the_newest_is_kept() {
+        let logs = [("a", 60), ("a", 40), ("a", 50)];
+        assert_eq!(removed(&logs, 150), [0; 0]);
+        assert_eq!(removed(&logs, 149), [0]);
+        assert_eq!(removed(&logs, 10), [0, 1]);
+    }
+
+    #[test]
+    fn the_namespace_that_uses_the_budget_loses_its_own_logs() {
+        let logs = [("quiet", 1), ("loud", 60), ("loud", 60)];
+        assert_eq!(removed(&logs, 100), [1]);
+        assert_eq!(removed(&logs, 10), [1]);
     }
 }

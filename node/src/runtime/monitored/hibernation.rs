@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Monitored, create_failed, owner, retained_files, status_unknown};
 use crate::{
+    disk::Reservation,
     fsync,
     runtime::{Error, Runtime, Suspension, inodes},
 };
@@ -71,6 +72,12 @@ impl Monitored {
     }
 
     async fn save_and_kill(&self, id: &SandboxId, dir: &Path) -> Result<(), Error> {
+        let uses_criu = matches!(self.provider.suspension(), Suspension::Freezer);
+        let _space = if uses_criu {
+            Some(self.reserve_checkpoint(std::slice::from_ref(id)).await?)
+        } else {
+            None
+        };
         // With the marker, a new agent does not thaw the sandbox while it is being saved.
         self.mark_suspended(id)?;
         let freezer = match self.provider.suspension() {
@@ -85,6 +92,15 @@ impl Monitored {
         }
         reservation.keep();
         self.request_stop(id, Duration::ZERO).await
+    }
+
+    /// Reserves the space for the checkpoints of containers. CRIU cannot be stopped halfway.
+    pub(super) async fn reserve_checkpoint(&self, ids: &[SandboxId]) -> Result<Reservation, Error> {
+        let bytes = crate::runtime::checkpoint_size(self, ids).await;
+        self.settings.ledger.reserve(&self.settings.root, bytes).await.map_err(|error| {
+            let message = format!("the checkpoint needs {} MiB, but {error}", (bytes >> 20) + 1);
+            Error::sandbox(Reason::CheckpointFailed, message)
+        })
     }
 
     /// Returns the directories that another node needs to continue the sandbox, by name.

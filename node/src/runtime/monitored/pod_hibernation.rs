@@ -44,6 +44,7 @@ impl Monitored {
         for id in ids {
             locks.push(self.suspensions.lock(id).await);
         }
+        let _space = self.reserve_checkpoint(ids).await?;
         let frozen = join_all(ids.iter().map(|id| self.freeze_for_save(id))).await;
         let frozen: Vec<FrozenContainer> = frozen.into_iter().collect::<Result<_, _>>()?;
         let mut reservations = Vec::new();

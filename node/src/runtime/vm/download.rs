@@ -15,7 +15,7 @@ use std::{
 use boss_base::{
     clock::{Clock, SystemClock},
     files::create_private_directory,
-    tls::system_ca_bundle,
+    tls::{Trust, system_ca_bundle},
 };
 use boss_proto::intent::Reason;
 use boss_sandbox::container::Artifact;
@@ -30,13 +30,13 @@ use hyper_util::{
 };
 use nix::sched::{CloneFlags, setns, unshare};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 
 use super::{create_failed, helper};
 use crate::{
     artifacts::snapshot_digest,
+    disk::{ADVICE, Ledger},
+    pressure::lacking_bytes,
     redirect,
     runtime::{Error, Resources, WaitReason},
 };
@@ -45,6 +45,9 @@ const REDIRECTS_MAX: usize = 5;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time for which an unused image stays in the cache.
 const UNUSED_SECONDS_MAX: i64 = 3_600;
+/// The room that the agent keeps free ahead of a download, whose size it does not know.
+const ROOM_BYTES: u64 = 128 << 20;
+const ROOM_INTERVAL: Duration = Duration::from_millis(250);
 
 type Http = Client<HttpsConnector<HttpConnector>, Empty<Bytes>>;
 
@@ -62,6 +65,7 @@ pub(super) struct ImageRequest<'a> {
     /// other tenants access to the image.
     pub(super) namespace: &'a str,
     pub(super) bytes_max: u64,
+    pub(super) ledger: &'a Ledger,
 }
 
 impl Downloads {
@@ -99,7 +103,18 @@ impl Downloads {
             etc_files: etc_files.collect(),
             authorities: system_ca_bundle(),
         };
-        if let Err(error) = helper::call::<()>(&self.program, helper::DOWNLOAD, &job).await {
+        let make_room = async {
+            loop {
+                // The download itself fails if the room does not suffice.
+                let _ = request.ledger.ensure(dir, ROOM_BYTES).await;
+                tokio::time::sleep(ROOM_INTERVAL).await;
+            }
+        };
+        let downloaded = tokio::select! {
+            downloaded = helper::call::<()>(&self.program, helper::DOWNLOAD, &job) => downloaded,
+            never = make_room => never,
+        };
+        if let Err(error) = downloaded {
             let _ = fs::remove_file(&file);
             let reason = Reason::ArtifactFetchFailed;
             let message = format!("cannot download the disk image: {error}");
@@ -161,6 +176,9 @@ impl Job {
                     "the image is larger than {gib} GiB: {hint}"
                 )));
             }
+            if lacking_bytes(&self.file, data.len() as u64) > 0 {
+                return Err(io::Error::other(format!("the node's disk is full: {ADVICE}")));
+            }
             hash.update(&data);
             file.write_all(&data)?;
         }
@@ -173,15 +191,7 @@ impl Job {
     }
 
     fn client(&self) -> io::Result<Http> {
-        let pem = self.authorities.as_ref().map(fs::read).transpose()?.unwrap_or_default();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let tls = Trust::file_or_system(self.authorities.as_deref())?.client_config();
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         Ok(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, Arc::new(tls)))))

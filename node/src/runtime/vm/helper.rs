@@ -42,6 +42,8 @@ pub(super) const MACHINE: &str = "vm.json";
 pub(super) const EROFS: &str = "root.erofs";
 /// The file in an image cache entry that lists the layer directories it was built from.
 const LAYERS: &str = "layers.json";
+/// The kind of the cache's entries for root file systems.
+const ROOT_ENTRY: &str = "image";
 
 /// The VM configuration that a shim reads in addition to the sandbox's plan.
 #[derive(Serialize, Deserialize)]
@@ -103,6 +105,15 @@ impl Job {
         call(program, PREPARE, self).await
     }
 
+    /// Whether the job must pack the layers of its root file system.
+    pub(super) fn packs_root(&self) -> bool {
+        self.root.as_ref().is_some_and(|root| {
+            let cache = self.images.as_ref().and_then(|images| Cache::open(images).ok());
+            !root.files.with_file_name(EROFS).exists()
+                && !cache.is_some_and(|cache| cache.contains(ROOT_ENTRY, &root_key(root)))
+        })
+    }
+
     async fn perform(self) -> io::Result<Prepared> {
         let host = self.settings.host(self.trial, self.kvm_attempt).await?;
         let modules =
@@ -151,12 +162,15 @@ impl Job {
                     files::write(dir, LAYERS, &root.layers)?;
                     build(&dir.join(EROFS))
                 };
-                let key = format!("{} {:?}", root.image, root.layers);
-                let entry = Cache::open(images)?.entry("image", &key, fill).await?;
+                let entry = Cache::open(images)?.entry(ROOT_ENTRY, &root_key(root), fill).await?;
                 fs::hard_link(entry.join(EROFS), target)
             }
         }
     }
+}
+
+fn root_key(root: &RootFs) -> String {
+    format!("{} {:?}", root.image, root.layers)
 }
 
 /// Removes the root file systems of images that the node no longer has. Blocks.

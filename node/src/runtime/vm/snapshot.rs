@@ -42,7 +42,7 @@ pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(),
         // Reserve the space first, because QEMU writes the memory file itself and cannot be
         // interrupted when the disk fills up.
         let memory_bytes = machine.plan.shape.memory_mib << 20;
-        destination.reserve(memory_bytes).await.map_err(io::Error::other)?;
+        let _reserved = destination.reserve(memory_bytes).await.map_err(io::Error::other)?;
         let (version, cpu_features) = requirements(&machine.plan.host);
         destination.set_requirements(&version, cpu_features);
         fs::write(destination.file(SHAPE), serde_json::to_vec(&machine.plan.shape)?)?;

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::Fixture;
 
 /// Sends input to a process and collects its output.
-pub(super) struct Caller {
+pub(crate) struct Caller {
     input: mpsc::UnboundedSender<Input>,
     output: mpsc::Receiver<Output>,
     pub(super) attached: Option<Attached>,
@@ -27,7 +27,7 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Returns the caller and the `Io` to pass to the guest.
-    pub(super) fn new() -> (Self, Io<'static>) {
+    pub(crate) fn new() -> (Self, Io<'static>) {
         let (input, input_receiver) = mpsc::unbounded_channel();
         let (output_sender, output) = mpsc::channel(1);
         let caller = Self {
@@ -56,7 +56,7 @@ impl Caller {
         self.send(Input::Data(text.to_owned().into()));
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
@@ -90,12 +90,12 @@ pub(super) async fn start_idle_sandbox(node: &Fixture, uid: &str) -> (SandboxId,
     (spec.id.clone(), node.guest(&spec.id))
 }
 
-pub(super) fn shell(script: &str) -> Spec {
+pub(crate) fn shell(script: &str) -> Spec {
     Spec { args: ["sh", "-c", script].map(str::to_owned).into(), stdin: true, ..Spec::default() }
 }
 
 /// Runs a command to completion with empty input.
-pub(super) async fn run(guest: &dyn Guest, command: Spec) -> (Outcome, Caller) {
+pub(crate) async fn run(guest: &dyn Guest, command: Spec) -> (Outcome, Caller) {
     let (mut caller, io) = Caller::new();
     caller.send(Input::End);
     let (outcome, ()) = tokio::join!(guest.open(Open::exec(command), io), caller.read_to_end());

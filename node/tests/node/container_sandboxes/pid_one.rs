@@ -2,6 +2,8 @@
 
 use boss_node::runtime::Status;
 
+use boss_sandbox::control::{Connection, Request};
+
 use super::*;
 
 #[tokio::test]

@@ -1,48 +1,9 @@
-//! Additional programs that run in a sandbox through exec, requested as by an agent that was rolled
-//! back to 0.3.0.
+//! Additional programs that run in a sandbox through exec.
 
-use std::os::fd::{AsFd, OwnedFd};
-
-use boss_sandbox::control::{
-    Connection, PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE, Report, Request,
-    legacy::{Pipes, Program},
-};
-use tokio::io::AsyncReadExt;
+use boss_node::runtime::guest::{self, Open, Outcome, StartError};
 
 use super::*;
-
-/// Asks the monitor to run a program. Dropping the connection counts as a client disconnect.
-async fn start_exec(runtime: &Harness, id: &SandboxId, program: Program) -> (Connection, Pipes) {
-    let mut monitor = Connection::open(&runtime.dir(id)).await.unwrap();
-    let (pipes, command_ends) = Pipes::new(program.terminal.then(Default::default)).unwrap();
-    let descriptors: Vec<_> = command_ends.iter().map(OwnedFd::as_fd).collect();
-    monitor.send_with(&Request::Run(program), &descriptors).await.unwrap();
-    (monitor, pipes)
-}
-
-fn program(program: &str, args: &[&str]) -> Program {
-    Program {
-        program: program.to_owned(),
-        args: args.iter().map(|arg| (*arg).to_owned()).collect(),
-        terminal: false,
-        ..Program::default()
-    }
-}
-
-/// Runs a program to completion and returns its exit and output.
-async fn exec(runtime: &Harness, id: &SandboxId, program: Program) -> (ExitKind, String) {
-    let (mut monitor, mut pipes) = start_exec(runtime, id, program).await;
-    let mut written = Vec::new();
-    // Reading from a terminal ends with an error instead of EOF.
-    let _ = pipes.output.read_to_end(&mut written).await;
-    loop {
-        if let Report::Ran(exit_kind) =
-            monitor.next().await.unwrap().expect("the monitor is still connected")
-        {
-            return (exit_kind, String::from_utf8(written).unwrap().trim().to_owned());
-        }
-    }
-}
+use crate::conformance::caller::{Caller, run as run_command, shell};
 
 #[tokio::test]
 async fn exec_gets_the_environment_even_if_the_main_process_has_overwritten_its_own() {
@@ -57,14 +18,9 @@ async fn exec_gets_the_environment_even_if_the_main_process_has_overwritten_its_
     runtime.prepare(&spec).await.unwrap();
     runtime.start(&spec.id, &values).await.unwrap();
     wait_until("the program prints", || !lines(&runtime, &spec.id).is_empty()).await;
-    let show = program("sh", &["-c", "echo $PLAIN $SECRET $BOSS_SANDBOX_ID [$TERM]"]);
-    let (exit_kind, text) = exec(&runtime, &spec.id, show.clone()).await;
-    assert_eq!((exit_kind, &*text), (ExitKind::Code(0), "plain given title-1 []"));
-    for (requested, expected) in [("", "[xterm]"), ("vt100", "[vt100]")] {
-        let show = Program { terminal: true, terminal_type: requested.to_owned(), ..show.clone() };
-        let (_, text) = exec(&runtime, &spec.id, show).await;
-        assert!(text.ends_with(expected), "{text}");
-    }
+    let show = shell("echo $PLAIN $SECRET $BOSS_SANDBOX_ID [$TERM]");
+    let (outcome, caller) = run_command(&*runtime.guest(&spec.id), show).await;
+    assert_eq!((outcome, caller.text().trim()), (Outcome::Exited(0), "plain given title-1 []"));
     runtime.stop(&spec.id, GRACE).await.unwrap();
 }
 
@@ -77,15 +33,14 @@ async fn a_missing_program_is_distinguished_from_one_that_cannot_be_executed() {
     let text = dir.path().join("text");
     fs::write(&text, "hello").unwrap();
     for (name, expected) in [
-        ("no-such-program", PROGRAM_NOT_FOUND),
-        ("/no/such/program", PROGRAM_NOT_FOUND),
-        (text.to_str().unwrap(), PROGRAM_NOT_RUNNABLE),
-        ("/etc", PROGRAM_NOT_RUNNABLE),
+        ("no-such-program", StartError::NotFound),
+        ("/no/such/program", StartError::NotFound),
+        (text.to_str().unwrap(), StartError::NotExecutable),
+        ("/etc", StartError::NotExecutable),
     ] {
-        let (exit_kind, _) = exec(&runtime, &spec.id, program(name, &[])).await;
-        let ExitKind::NotStarted { reason, message } = exit_kind else {
-            panic!("{name}: {exit_kind:?}")
-        };
+        let command = guest::Spec { args: vec![name.to_owned()], ..guest::Spec::default() };
+        let (outcome, _) = run_command(&*runtime.guest(&spec.id), command).await;
+        let Outcome::NotStarted(reason, message) = outcome else { panic!("{name}: {outcome:?}") };
         assert_eq!(reason, expected, "{name}: {message}");
     }
     runtime.stop(&spec.id, GRACE).await.unwrap();
@@ -101,7 +56,8 @@ async fn a_client_disconnect_kills_only_the_processes_of_its_exec() {
     let sandbox_pids = processes_of(&spec.id);
     // One process drops its parent, session and environment. Another only ignores SIGHUP.
     let stubborn = "trap '' HUP; (env -i setsid /bin/sleep 1016 &); (sleep 1017 &); while :; do sleep 1018; done";
-    let (monitor, pipes) = start_exec(&runtime, &spec.id, program("sh", &["-c", stubborn])).await;
+    let guest = runtime.guest(&spec.id);
+    let (caller, io) = Caller::new();
     let marked = || {
         let mark = boss_sandbox::mark::ProcessMark::for_sandbox(&spec.id);
         let pids = boss_sandbox::proc_stat::all_pids().unwrap();
@@ -112,8 +68,11 @@ async fn a_client_disconnect_kills_only_the_processes_of_its_exec() {
         };
         pids.into_iter().filter(has_mark).collect::<Vec<_>>()
     };
-    wait_until("all exec processes run", || marked().len() == sandbox_pids.len() + 4).await;
-    drop((monitor, pipes));
+    tokio::select! {
+        outcome = guest.open(Open::exec(shell(stubborn)), io) => panic!("it ended: {outcome:?}"),
+        () = wait_until("all exec processes run", || marked().len() == sandbox_pids.len() + 4) => {}
+    }
+    drop(caller);
     wait_until("all exec processes have exited", || marked().len() == sandbox_pids.len()).await;
     assert_eq!(marked(), sandbox_pids);
     runtime.stop(&spec.id, GRACE).await.unwrap();

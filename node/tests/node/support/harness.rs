@@ -36,6 +36,7 @@ pub(crate) fn runtime(name: &str, options: &Options, settings: Settings) -> Moni
 /// The image store below `root`.
 pub(crate) fn images(root: &Path) -> Images {
     let settings = artifacts::Settings {
+        ledger: Default::default(),
         dir: root.join("images"),
         options: artifacts::Options::default(),
         tasks: Tasks::new(),

@@ -29,6 +29,7 @@ pub(crate) fn settings(root: &Path) -> Settings {
         log: LogLimits::default(),
         tasks_max: 0,
         ended_logs: EndedLogs::with_limit(0),
+        ledger: Default::default(),
         usage_dir: None,
         clock: Arc::new(SystemClock),
     }

@@ -1,7 +1,7 @@
 //! Recreates a pod under the same name. One operation removes the old pod and creates the new one,
 //! so that a crash or rejection in between cannot lose both.
 
-use boss_proto::{hibernation, snapshots::RESTORING};
+use boss_proto::{hibernation, v1::object::Body};
 
 use super::{
     DecideResult, OperationContext, Verdict, invalid, moves,
@@ -34,9 +34,9 @@ pub(super) fn decide(
     let Verdict::Put(new, put_kind) = created else { return Ok(created) };
     let mut old = stored.object.clone();
     let is_restored = new.pod().and_then(hibernation::restored_from).is_some();
-    if let Some(metadata) = old.metadata_mut().filter(|_| is_restored) {
+    if let Some(Body::Pod(pod)) = old.body.as_mut().filter(|_| is_restored) {
         // This tells watchers that the sandbox goes on in the next pod.
-        metadata.annotations.insert(RESTORING.to_owned(), metadata.uid.clone());
+        super::restore::set_restoring(context.registry, pod, true);
     }
     let old = context.next_record(old)?;
     let revision = old.revision.next();

@@ -126,6 +126,8 @@ fn make_pending(context: &OperationContext<'_>, pod: &mut Pod) {
         provider: before.provider,
         qos_class: before.qos_class,
         sandbox_uid: before.sandbox_uid,
+        hibernation: before.hibernation,
+        restoring: before.restoring,
         host_ip: before.host_ip,
         attempt: before.attempt,
         scheduled_at: now,

@@ -3,12 +3,16 @@
 
 use boss_proto::{
     snapshots::{self, RESTORING},
-    v1::{Object, PodSpec, object::Body},
+    v1::{Object, Pod, PodSpec, object::Body},
 };
 
-use crate::state::{record::Record, registry::Registry, version::SANDBOX_API};
+use crate::state::{
+    record::Record,
+    registry::Registry,
+    version::{ApplyVersion, SANDBOX_API},
+};
 
-/// Sets or removes the annotation [`RESTORING`] of an updated pod.
+/// Sets `status.restoring` and the annotation [`RESTORING`] of an updated pod.
 pub(super) fn mark(registry: &Registry, stored: &Record, object: &mut Object) {
     let Some(Body::Pod(pod)) = &mut object.body else { return };
     let Some(old) = stored.pod().filter(|_| registry.apply_version() >= SANDBOX_API) else {
@@ -23,8 +27,16 @@ pub(super) fn mark(registry: &Registry, stored: &Record, object: &mut Object) {
         is_requested && snapshots::used_by(spec).next().is_some()
     };
     let is_pending = is_restore && is_reset(spec);
+    set_restoring(registry, pod, is_pending);
+}
+
+pub(super) fn set_restoring(registry: &Registry, pod: &mut Pod, is_restoring: bool) {
+    if let Some(status) = &mut pod.status {
+        status.restoring =
+            is_restoring && registry.apply_version() >= ApplyVersion::WITH_STORAGE_LEDGER;
+    }
     let metadata = pod.metadata.get_or_insert_default();
-    if is_pending {
+    if is_restoring {
         metadata.annotations.insert(RESTORING.to_owned(), metadata.uid.clone());
     } else {
         metadata.annotations.remove(RESTORING);

@@ -40,15 +40,20 @@ pub(super) fn measure(object: &Object) -> Measure {
         measure
             .extend(amounts(charged(ResourceAmounts::total_limits(spec)), QuotaResource::Limits));
     }
-    measure.extend(measure_other_kinds(object));
+    measure.extend(measure_storage_and_ports(object));
     measure
 }
 
-/// The usage of kinds other than pods. A terminating claim still counts, because its files still
+/// The usage besides the requests of pods. A terminating claim still counts, because its files still
 /// exist.
-fn measure_other_kinds(object: &Object) -> Measure {
+fn measure_storage_and_ports(object: &Object) -> Measure {
     let mut measure = Measure::new();
     match &object.body {
+        Some(Body::Pod(pod)) => {
+            let size = pod.status.as_ref().map(|status| &status.checkpoint_size);
+            let bytes = size.filter(|size| !size.is_empty()).and_then(|size| size.parse().ok());
+            measure.extend(bytes.map(|Bytes(bytes)| (QuotaResource::CheckpointStorage, bytes)));
+        }
         Some(Body::PersistentVolumeClaim(claim)) => {
             let requests =
                 claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
@@ -129,7 +134,7 @@ pub(super) fn has_same_usage(before: Option<&Object>, after: Option<&Object>) ->
             active_pod_spec(before) == active_pod_spec(after)
                 && is_suspended_on_request(before) == is_suspended_on_request(after)
                 && is_hibernated(before) == is_hibernated(after)
-                && measure_other_kinds(before) == measure_other_kinds(after)
+                && measure_storage_and_ports(before) == measure_storage_and_ports(after)
         }
         _ => false,
     }

@@ -33,6 +33,10 @@ pub enum QuotaResource {
     SnapshotStorage,
     /// The size of cached build steps: `buildcache.storage`.
     BuildCacheStorage,
+    /// The memory of pods that are hibernated on nodes: `checkpoints.storage`.
+    CheckpointStorage,
+    /// The cache mounts of builds on all nodes: `cachemounts.storage`.
+    CacheMountStorage,
 }
 
 /// A compute resource, as manifests name it.
@@ -79,7 +83,8 @@ impl Resource {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid quota resource: use count/PLURAL, pods, pods.CLASS, requests.RESOURCE, limits.RESOURCE, \
-     requests.storage, snapshots.storage, buildcache.storage, services.nodeports or services.loadbalancers"
+     requests.storage, snapshots.storage, buildcache.storage, checkpoints.storage, cachemounts.storage, \
+     services.nodeports or services.loadbalancers"
 )]
 pub struct UnknownQuotaResource(pub String);
 
@@ -93,6 +98,8 @@ impl FromStr for QuotaResource {
             "requests.storage" => return Ok(Self::Storage),
             "snapshots.storage" => return Ok(Self::SnapshotStorage),
             "buildcache.storage" => return Ok(Self::BuildCacheStorage),
+            "checkpoints.storage" => return Ok(Self::CheckpointStorage),
+            "cachemounts.storage" => return Ok(Self::CacheMountStorage),
             "services.nodeports" => return Ok(Self::NodePorts),
             "services.loadbalancers" => return Ok(Self::LoadBalancers),
             _ => {}
@@ -128,6 +135,8 @@ impl fmt::Display for QuotaResource {
             Self::Storage => f.write_str("requests.storage"),
             Self::SnapshotStorage => f.write_str("snapshots.storage"),
             Self::BuildCacheStorage => f.write_str("buildcache.storage"),
+            Self::CheckpointStorage => f.write_str("checkpoints.storage"),
+            Self::CacheMountStorage => f.write_str("cachemounts.storage"),
             Self::NodePorts => f.write_str("services.nodeports"),
             Self::LoadBalancers => f.write_str("services.loadbalancers"),
         }
@@ -138,6 +147,9 @@ impl QuotaResource {
     /// Whether the resource is enforced at this apply version.
     #[must_use]
     pub fn is_enforced_at(self, version: ApplyVersion) -> bool {
+        if matches!(self, Self::CheckpointStorage | Self::CacheMountStorage) {
+            return version >= ApplyVersion::WITH_STORAGE_LEDGER;
+        }
         if self == Self::Objects(Kind::StorageSnapshot) {
             return version >= ApplyVersion::WITH_HIBERNATION;
         }
@@ -161,9 +173,11 @@ impl QuotaResource {
     /// Parses a quantity of this resource.
     pub fn amount(self, text: &str) -> Result<u64, BadQuantity> {
         match self {
-            Self::Storage | Self::SnapshotStorage | Self::BuildCacheStorage => {
-                text.parse().map(|Bytes(amount)| amount)
-            }
+            Self::Storage
+            | Self::SnapshotStorage
+            | Self::BuildCacheStorage
+            | Self::CheckpointStorage
+            | Self::CacheMountStorage => text.parse().map(|Bytes(amount)| amount),
             Self::Objects(_)
             | Self::Pods
             | Self::PodsOf(_)
@@ -185,9 +199,11 @@ impl QuotaResource {
     pub(super) fn format_amount(self, amount: u128) -> String {
         let Ok(amount) = u64::try_from(amount) else { return amount.to_string() };
         match self {
-            Self::Storage | Self::SnapshotStorage | Self::BuildCacheStorage => {
-                Bytes(amount).to_string()
-            }
+            Self::Storage
+            | Self::SnapshotStorage
+            | Self::BuildCacheStorage
+            | Self::CheckpointStorage
+            | Self::CacheMountStorage => Bytes(amount).to_string(),
             Self::Objects(_)
             | Self::Pods
             | Self::PodsOf(_)

@@ -2,7 +2,7 @@
 //! `moves` controller do the work, and the call only waits for them.
 
 use boss_proto::{
-    hibernation::{self, Availability, FAILURE, Location, MOVE_REQUEST, MovePhase},
+    hibernation::{self, Availability, Location, MOVE_REQUEST, MovePhase, legacy::FAILURE},
     inodes::{self, AUTOMATIC, Cause, DRAIN_FIELD_MANAGER},
     intent::{PodPhase, RunState},
     lifetime,
@@ -46,24 +46,23 @@ impl SandboxCall<'_> {
         }
         self.patch_pod(&patch, &request.field_manager).await?;
         self.wait_for_pod("it is not hibernated yet", |pod| {
-            let problem =
-                match (hibernation::is_requested(pod), hibernation::annotation(pod, FAILURE)) {
-                    (true, _) if is_drain && hibernation::is_hibernated(pod) => return Ok(true),
-                    (true, None) => {
-                        check_reachable(pod)?;
-                        return Ok(match Location::of(pod) {
-                            Location::Node => hibernation::is_hibernated(pod),
-                            Location::Bucket => hibernation::is_in_bucket(pod),
-                        });
-                    }
-                    (true, Some(failure)) => format!(
-                        "it is hibernated on its node, but not stored in the bucket: {failure}"
-                    ),
-                    (false, Some(failure)) => {
-                        format!("its node cannot hibernate it, and it keeps running: {failure}")
-                    }
-                    (false, None) => "it was used or resumed before it was hibernated".to_owned(),
-                };
+            let problem = match (hibernation::is_requested(pod), hibernation::failure(pod)) {
+                (true, _) if is_drain && hibernation::is_hibernated(pod) => return Ok(true),
+                (true, None) => {
+                    check_reachable(pod)?;
+                    return Ok(match Location::of(pod) {
+                        Location::Node => hibernation::is_hibernated(pod),
+                        Location::Bucket => hibernation::is_in_bucket(pod),
+                    });
+                }
+                (true, Some(failure)) => {
+                    format!("it is hibernated on its node, but not stored in the bucket: {failure}")
+                }
+                (false, Some(failure)) => {
+                    format!("its node cannot hibernate it, and it keeps running: {failure}")
+                }
+                (false, None) => "it was used or resumed before it was hibernated".to_owned(),
+            };
             Err(Error::Precondition(problem))
         })
         .await

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use boss_proto::{key::Key, kind::Kind, object::Resource, quantity::Bytes, snapshots, v1};
+use boss_proto::{key::Key, kind::Kind, quantity::Bytes, snapshots};
 use boss_raft::state::{View, quota::QuotaResource};
 use tokio::sync::OwnedMutexGuard;
 
@@ -33,12 +33,7 @@ pub(super) fn bytes_max(view: &View, namespace: &str) -> u64 {
 }
 
 fn quota(view: &View, namespace: &str) -> Option<u64> {
-    let resource = QuotaResource::BuildCacheStorage;
-    let limits = view.list(Kind::ResourceQuota, Some(namespace)).filter_map(|record| {
-        let spec = v1::ResourceQuota::from_object(&record.object)?.spec.as_ref()?;
-        resource.amount(spec.hard.get(&resource.to_string())?).ok()
-    });
-    limits.min()
+    view.quota_limit(namespace, QuotaResource::BuildCacheStorage)
 }
 
 /// Whether `bytes` more fit into the namespace's quota.

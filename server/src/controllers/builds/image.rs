@@ -12,7 +12,7 @@ use boss_proto::{
     snapshots::{Phase, REPLICAS_DEFAULT},
     v1::{self, PodSnapshot, build_call::Body, step_call::Action},
 };
-use boss_raft::state::{Digest, Record, View};
+use boss_raft::state::{Digest, Record, View, quota::QuotaResource};
 
 use super::{
     builder::Builder,
@@ -26,9 +26,7 @@ use crate::{
     admission::Refusal,
     builds::is_built,
     controllers::{
-        admission::Admission,
-        leader::Write,
-        workloads::pod_snapshots::source::{captured_status, quota_left},
+        admission::Admission, leader::Write, workloads::snapshots::layers::record_capture,
     },
 };
 
@@ -68,24 +66,23 @@ impl Builder {
             ..v1::StepCall::default()
         };
         let answer = self.engine.call(node, &key.namespace, Body::Step(call)).await?;
-        let status = v1::PodSnapshotStatus {
-            class: SandboxClass::Container.to_string(),
-            ..Default::default()
-        };
+        let quota_left =
+            || self.engine.view().quota_left(&key.namespace, QuotaResource::SnapshotStorage);
         // Apply does not check quotas on status writes, so images take turns where there is one.
-        let _quota_lock = match quota_left(&self.engine.view(), &key.namespace) {
+        let _quota_lock = match quota_left() {
             Some(_) => {
                 Some(self.engine.lock_for(&self.key_of(Kind::PodSnapshot, "")).lock_owned().await)
             }
             None => None,
         };
-        let mut quota = quota_left(&self.engine.view(), &key.namespace);
-        let status = captured_status(status, node, &answer.content.unwrap_or_default(), &mut quota);
-        if status.content.is_none() {
+        let content = answer.content.unwrap_or_default();
+        let recorded =
+            record_capture(&self.engine.view(), &mut snapshot, node, &content, &mut quota_left());
+        if let Err(error) = recorded {
             self.engine.write(vec![Write::delete(&record)]).await?;
-            return Err(Failure::new("ImageRefused", status.message));
+            return Err(Failure::new("ImageRefused", error.message));
         }
-        snapshot.status = Some(status);
+        snapshot.status.get_or_insert_default().class = SandboxClass::Container.to_string();
         self.engine.store(vec![Write::status(&record, snapshot)]).await
     }
 

@@ -25,6 +25,7 @@ use super::{
 use crate::{builds::step_pod_key, derived_pod::prefer_node};
 
 const SIGTERM_EXIT_CODE: i32 = 128 + 15;
+const SIGKILL_EXIT_CODE: i32 = 137;
 
 impl Step<'_> {
     /// Waits until the pod has exited or timed out, and records its node, uid and failure in `spec`.
@@ -237,6 +238,9 @@ fn exit_of(pod: &v1::Pod) -> Option<Result<(), Failure>> {
                 "the command was terminated by SIGTERM: if its node was shut down, build again"
                     .to_owned()
             }
+            Some(exit) if exit.exit_code == SIGKILL_EXIT_CODE => format!(
+                "the command exited with code {SIGKILL_EXIT_CODE}: see its output; a node also kills a step whose cache mount fills its disk"
+            ),
             Some(exit) => {
                 format!("the command exited with code {}: see its output", exit.exit_code)
             }

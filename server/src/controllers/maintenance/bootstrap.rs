@@ -59,6 +59,7 @@ impl Bootstrap {
 
 impl Controller for Bootstrap {
     const NAME: &'static str = "bootstrap";
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();

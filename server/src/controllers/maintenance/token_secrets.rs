@@ -74,7 +74,7 @@ impl TokenSecrets {
         let account = account
             .filter(|account| issued_for.is_none_or(|uid| *uid == account.metadata().uid))?;
         self.fill(view, record, secret, account).unwrap_or_else(|error| {
-            tracing::warn!(%error, secret = %record.key, "failed to issue a token");
+            self.leader.report(record, "TokenNotIssued", format!("cannot issue a token: {error}"));
             self.has_failed = true;
             None
         })

@@ -168,6 +168,7 @@ impl Autoscalers {
 
 impl Controller for Autoscalers {
     const NAME: &'static str = "autoscaler";
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         if self.leader.view().apply_version() < ApplyVersion::WITH_LARGE_OBJECTS {

@@ -12,15 +12,16 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     storage_snapshots::Location,
-    v1::{ObjectMeta, ObjectReference, StorageSnapshot, StorageSnapshotSpec},
+    v1::{ObjectMeta, StorageSnapshot, StorageSnapshotSpec},
 };
-use boss_raft::state::{Outcome, Record};
+use boss_raft::state::Record;
 
 pub(super) use self::{claims::restore_advice, schedule::policy_of};
 use crate::controllers::{
     ControllerContext,
     driver::{Controller, Error, NextRun},
     events::{EventType, NewEvent, Recorder},
+    failures::Failures,
     leader::{Changes, Leader, Write},
     maintenance::node_health::reference,
     was_written,
@@ -37,16 +38,17 @@ pub(crate) struct ClaimSnapshots {
     events: Recorder,
     changes: Changes,
     schedules: schedule::Schedules,
-    /// The warnings of the last reconciliation, each by its object's uid and its message.
-    warned: HashSet<(String, String)>,
+    failures: Failures,
+    /// The uids of the objects that had a failure in the last reconciliation.
+    failing: HashSet<String>,
 }
 
 /// The writes of one reconciliation.
 #[derive(Default)]
 struct Plan {
     steps: Vec<Step>,
-    /// Each is recorded once for as long as it applies.
-    warnings: Vec<NewEvent>,
+    /// What cannot be done for claims and pods, with the reason and the message.
+    warnings: Vec<(Key, &'static str, String)>,
     /// Whether something waits for time to pass, or for a pod or node.
     needs_polling: bool,
 }
@@ -56,17 +58,16 @@ struct Step {
     write: Write,
     /// Recorded if the write succeeds.
     event: Option<NewEvent>,
-    /// The claim or pod that gets a warning if its new snapshot is refused.
-    source: Option<ObjectReference>,
 }
 
 impl Plan {
     fn add(&mut self, key: &Key, write: Write) {
-        self.steps.push(Step { key: key.clone(), write, event: None, source: None });
+        self.steps.push(Step { key: key.clone(), write, event: None });
     }
 
     fn warn(&mut self, record: &Record, reason: &'static str, message: String) {
-        self.warnings.push(warning(reference(record), reason, message));
+        self.warnings.push((record.key.clone(), reason, message));
+        self.needs_polling = true;
     }
 
     fn add_with_event(
@@ -78,23 +79,14 @@ impl Plan {
         let involved_object = reference(record);
         let event =
             NewEvent { involved_object, source: ClaimSnapshots::NAME, reason, message, event_type };
-        self.steps.push(Step { key: record.key.clone(), write, event: Some(event), source: None });
+        self.steps.push(Step { key: record.key.clone(), write, event: Some(event) });
     }
 
     fn create(&mut self, source: &Record, snapshot: StorageSnapshot) {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
-        self.steps.push(Step {
-            key: Key::new(Kind::StorageSnapshot, metadata.namespace, metadata.name),
-            write: Write::create(snapshot),
-            event: None,
-            source: Some(reference(source)),
-        });
+        let key = Key::new(Kind::StorageSnapshot, metadata.namespace, metadata.name);
+        self.add(&key, Write::create(snapshot).on_behalf_of(source, "SnapshotRefused"));
     }
-}
-
-fn warning(involved_object: ObjectReference, reason: &'static str, message: String) -> NewEvent {
-    let event_type = EventType::Warning;
-    NewEvent { involved_object, source: ClaimSnapshots::NAME, reason, message, event_type }
 }
 
 /// Builds a snapshot of a claim or a pod, with one label.
@@ -131,7 +123,8 @@ impl ClaimSnapshots {
             clock: context.clock,
             events: context.events,
             schedules: schedule::Schedules::default(),
-            warned: HashSet::new(),
+            failures: context.failures,
+            failing: HashSet::new(),
         }
     }
 }
@@ -148,31 +141,23 @@ impl Controller for ClaimSnapshots {
         let mut plan = Plan::default();
         claims::plan(&view, now_ms, &mut plan);
         self.schedules.plan(&view, now_ms, &mut plan);
-        let earlier = std::mem::take(&mut self.warned);
-        for event in plan.warnings {
-            let id = (event.involved_object.uid.clone(), event.message.clone());
-            if !earlier.contains(&id) {
-                self.events.record(event);
+        let earlier = std::mem::take(&mut self.failing);
+        for (key, reason, message) in plan.warnings {
+            if let Some(record) =
+                view.get(&key).filter(|record| self.failing.insert(record.metadata().uid.clone()))
+            {
+                self.failures.report(record, Self::NAME, reason, message);
             }
-            self.warned.insert(id);
         }
+        earlier.difference(&self.failing).for_each(|uid| self.failures.resolve(uid, Self::NAME));
         let writes = plan.steps.iter().map(|step| step.write.clone()).collect();
         let outcomes = self.leader.write(writes).await?;
-        for (outcome, Step { key, event, source, .. }) in outcomes.iter().zip(plan.steps) {
+        for (outcome, Step { key, event, .. }) in outcomes.iter().zip(plan.steps) {
             match was_written(outcome, &key) {
                 Ok(true) => event.into_iter().for_each(|event| self.events.record(event)),
                 Ok(false) => {}
-                // One namespace's quota must not hold up the others.
-                Err(error) => {
-                    tracing::warn!(%error, "cannot create a StorageSnapshot");
-                    if let Some((involved_object, Outcome::Rejected(rejection))) =
-                        source.zip(Some(outcome))
-                    {
-                        let message =
-                            format!("cannot create StorageSnapshot {}: {rejection}", key.name);
-                        self.events.record(warning(involved_object, "SnapshotRefused", message));
-                    }
-                }
+                // One namespace's quota must not hold up the others, and may be raised.
+                Err(_) => plan.needs_polling = true,
             }
         }
         Ok(if plan.needs_polling { NextRun::Within(INTERVAL) } else { NextRun::OnChange })

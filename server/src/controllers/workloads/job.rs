@@ -79,7 +79,7 @@ impl Workload for Jobs {
 }
 
 /// Returns the Complete or Failed condition, if the Job has finished.
-pub(super) fn finished_condition(status: Option<&JobStatus>) -> Option<&Condition> {
+pub(crate) fn finished_condition(status: Option<&JobStatus>) -> Option<&Condition> {
     let is_final = |condition: &&Condition| {
         condition.status == "True" && [COMPLETE, FAILED].contains(&&*condition.r#type)
     };

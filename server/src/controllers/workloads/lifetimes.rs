@@ -34,6 +34,7 @@ use crate::{
         admission::Admission,
         driver::{Controller, Error, NextRun},
         events::{EventType, NewEvent, Recorder},
+        failures::Failures,
         leader::{Leader, Write},
         maintenance::node_health::reference,
         was_written,
@@ -56,6 +57,7 @@ pub(crate) struct Lifetimes {
     leader: Leader,
     clock: Arc<dyn Clock>,
     events: Recorder,
+    failures: Failures,
     admission: Admission,
     /// `None` until all pods have been scanned.
     watcher: Option<Watcher>,
@@ -80,6 +82,7 @@ impl Lifetimes {
             leader: context.leader,
             clock: context.clock,
             events: context.events,
+            failures: context.failures,
             watcher: None,
             scheduled: BTreeMap::new(),
             due: BTreeSet::new(),
@@ -119,7 +122,7 @@ impl Lifetimes {
             && let Some(blocker) = restore_blocker(pod, |key| Some(&*view.get(key)?.object))
         {
             if pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Stopped)) {
-                self.record_event(record, "RestoreWaiting", blocker, EventType::Warning);
+                self.failures.report(record, Self::NAME, "RestoreWaiting", blocker);
                 self.schedule(record, now_ms + REJECTION_RETRY_MS);
                 return None;
             }
@@ -165,7 +168,7 @@ impl Lifetimes {
                 let (snapshot, restore_cause) = if cause == plan::RESET {
                     (rollback, plan::RESTORE)
                 } else {
-                    (super::storage_snapshots::lookup::latest(view, record), plan::RECOVERY)
+                    (super::snapshots::lookup::latest(view, record), plan::RECOVERY)
                 };
                 match snapshot.and_then(|snapshot| snapshot.metadata.as_ref()) {
                     Some(snapshot) => {
@@ -214,11 +217,12 @@ impl Lifetimes {
 
     fn report_rejection(&mut self, record: &Record, reason: &str, now_ms: u64) {
         let message = format!("failed to update the pod, will retry: {reason}");
-        self.record_event(record, "FailedLifetimeAction", message, EventType::Warning);
+        self.failures.report(record, Self::NAME, "FailedLifetimeAction", message);
         self.schedule(record, now_ms + REJECTION_RETRY_MS);
     }
 
     fn report_done(&self, record: &Record, pod_action: PodAction) {
+        self.failures.resolve(&record.metadata().uid, Self::NAME);
         match pod_action {
             PodAction::Expire(action) => {
                 let message = format!("the pod has expired, and is {}", past_tense(action));
@@ -283,6 +287,7 @@ impl Lifetimes {
 
 impl Controller for Lifetimes {
     const NAME: &'static str = "lifetimes";
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();

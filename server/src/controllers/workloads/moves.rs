@@ -23,6 +23,7 @@ use boss_raft::{
 };
 
 pub(in crate::controllers) use self::copies::FOR_POD;
+pub(crate) use self::copies::has_own_copy;
 pub(super) use self::hibernation::hibernate_victim;
 use self::plan::{Note, Step};
 use super::{lifetimes::transfer_dependents, timers::Timers};
@@ -55,6 +56,7 @@ pub(crate) struct Moves {
     leader: Leader,
     clock: Arc<dyn Clock>,
     events: Recorder,
+    failures: crate::controllers::failures::Failures,
     admission: Admission,
     scheduler: PlaceOnCreate,
     /// The watches of pods and StorageSnapshots. `None` until both kinds have been scanned.
@@ -83,6 +85,7 @@ impl Moves {
             leader: context.leader,
             clock: context.clock,
             events: context.events,
+            failures: context.failures,
             scheduler: context.place_on_create,
             watchers: None,
             timers: Timers::default(),
@@ -121,6 +124,15 @@ impl Moves {
         writes: &mut Vec<(Write, Followup)>,
     ) -> Option<u64> {
         let pod = record.pod().filter(|_| !record.is_terminating())?;
+        // A pod that is hibernated, and has a failure, could not be stored in the bucket.
+        match boss_proto::hibernation::failure(pod)
+            .filter(|_| boss_proto::hibernation::is_hibernated(pod))
+        {
+            Some(problem) => {
+                self.failures.set_condition(record, Self::NAME, "UploadFailed", problem)
+            }
+            None => self.failures.resolve(&record.metadata().uid, Self::NAME),
+        }
         let idle_since_ms = lifetime::suspension(pod)
             .map_or(now_ms, |_| *self.idle_since_ms.entry(record.key.clone()).or_insert(now_ms));
         let mut step = restore::next_step(view, &self.scheduler, record, now_ms)
@@ -135,7 +147,8 @@ impl Moves {
                 },
             };
         }
-        if let Step::Replace { run_state, status, note } = step {
+        if let Step::Replace { run_state, mut status, note } = step {
+            status.hibernation = Some(restore::inherited_progress(view, pod));
             step = match self.admission.create(view, restore::successor(view, pod, now_ms).into()) {
                 Ok(create) => {
                     let write = create.with_state(&run_state, *status).replace_if_unchanged(record);
@@ -201,7 +214,6 @@ impl Moves {
                 return None;
             }
         };
-        tracing::info!(pod = %record.key, %rejection, "a step of a hibernation or move was rejected");
         self.timers.set(&record.key, Some(now_ms + REJECTION_RETRY_MS));
         match plan::give_up(record.pod()?, &rejection.to_string())? {
             Step::Update(pod, note) => {

@@ -28,6 +28,7 @@ use crate::{
         backpressure::{Backpressure, POLL_INTERVAL},
         driver::{Controller, Error, NextRun},
         events::{EventType, NewEvent, Recorder},
+        failures::Failures,
         leader::{Leader, Write},
         maintenance::node_health::reference,
     },
@@ -92,6 +93,7 @@ pub(crate) struct Reconciler<W: Workload> {
     place_on_create: PlaceOnCreate,
     clock: Arc<dyn Clock>,
     events: Recorder,
+    failures: Failures,
     /// The watcher of the workloads, and then those of [`Workload::OWNS`] while a workload exists.
     watchers: Vec<Watcher>,
     worklist: Worklist,
@@ -125,6 +127,7 @@ impl<W: Workload> Reconciler<W> {
             leader,
             clock,
             events,
+            failures,
             sealer,
             place_on_create,
             backpressure,
@@ -138,6 +141,7 @@ impl<W: Workload> Reconciler<W> {
             place_on_create,
             clock,
             events,
+            failures,
             watchers: Vec::new(),
             worklist: Worklist::default(),
             pacing: Pacing::default(),
@@ -301,7 +305,7 @@ impl<W: Workload> Reconciler<W> {
     fn handle_outcome(&mut self, view: &View, pending: PendingWrite, outcome: &Outcome) {
         match outcome {
             Outcome::Written { record, .. } if pending.is_create => {
-                self.rejections.remove(&pending.owner.key);
+                self.forget_rejection(&pending.owner);
                 if W::RECORDS_CREATES {
                     let message =
                         format!("created {}", display_name(record.kind(), &record.key.name));
@@ -356,6 +360,13 @@ impl<W: Workload> Reconciler<W> {
         self.rejections.insert(owner.key.clone(), rejection);
         self.worklist.add(owner.key.clone(), now_ms);
         self.record_event(owner, "FailedCreate", message.to_owned(), EventType::Warning);
+        self.failures.set_condition(owner, W::NAME, "FailedCreate", message.to_owned());
+    }
+
+    fn forget_rejection(&mut self, owner: &Record) {
+        if self.rejections.remove(&owner.key).is_some() {
+            self.failures.resolve(&owner.metadata().uid, W::NAME);
+        }
     }
 
     fn record_event(
@@ -395,6 +406,7 @@ impl<W: Workload> Drop for Reconciler<W> {
 
 impl<W: Workload> Controller for Reconciler<W> {
     const NAME: &'static str = W::NAME;
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         tokio::time::sleep(std::mem::take(&mut self.throttle)).await;

@@ -350,6 +350,7 @@ async fn ask(
 
 impl Controller for Recovery {
     const NAME: &'static str = "recovery";
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let mut plan = Plan::default();

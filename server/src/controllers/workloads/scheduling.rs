@@ -135,6 +135,7 @@ impl Drop for Scheduling {
 
 impl Controller for Scheduling {
     const NAME: &'static str = "scheduler";
+    const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         self.catch_up();

@@ -4,7 +4,7 @@ use std::future::ready;
 
 use boss_proto::{
     key::Key,
-    streams::{Archive, Copy, Purpose},
+    streams::Archive,
     v1::{
         CallEnd, ContainerRef, CopyRequest, CopyResponse, CopyStart, FileRequest, FileResponse,
         FileStart, copy_request, copy_response, file_request, file_response, file_start::Operation,
@@ -24,17 +24,12 @@ impl PodsService {
         input: BoxStream<'static, CopyRequest>,
     ) -> Result<Response<ResponseStream<CopyResponse>>, Status> {
         let AuthorizedPod { node, holder, .. } = &authorized;
-        let Some(stream) = self.sessions.request_stream(node, holder, Archive::NAME).await? else {
-            // The agent is of 0.3.0.
-            return self.open::<Copy>(authorized, &start, input).await;
-        };
         let pod = authorized.pod.clone();
-        let responses = stream
-            .start::<Archive>(
-                self.sessions.tasks(),
-                &to_file_start(start),
-                input.map(to_file_request).boxed(),
-            )
+        let input = input.map(to_file_request).boxed();
+        let responses = self
+            .sessions
+            .stream::<Archive>(node, holder.clone(), &to_file_start(start), input)
+            .await?
             .try_filter_map(move |response| ready(to_copy_response(response, &pod)));
         Ok(self.while_authorized(authorized, responses.boxed()))
     }

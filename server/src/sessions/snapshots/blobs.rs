@@ -1,8 +1,9 @@
-//! The `boss.v1.Blobs` service, which relays snapshots and imported images between nodes, and from
-//! the bucket. A node may fetch the snapshots assigned to it and the images that its pods name, but
-//! nothing by digest alone. Stores nothing.
+//! The blob service, which relays snapshots of both kinds and imported images between nodes, and
+//! from the bucket. A node may fetch the snapshots assigned to it and the images that its pods name,
+//! but nothing by digest alone. Stores nothing.
 
 mod copies;
+mod storage;
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -17,12 +18,14 @@ use boss_proto::{
 };
 use boss_raft::state::View;
 use futures_util::stream::BoxStream;
+use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::{blob_chunks, ready_first, usable_snapshot};
 use crate::{
     auth::Identity,
     bucket, builds,
+    controllers::workloads::snapshots::stored::Placement,
     error::Error,
     reads::{Consistency, Reads},
     sessions::{Sessions, builds::may_run_build},
@@ -31,18 +34,30 @@ use crate::{
 /// The maximum number of source nodes tried for an imported image.
 const SOURCES_MAX: usize = 3;
 
-/// The `boss.v1.Blobs` gRPC service.
+/// The maximum number of blobs of StorageSnapshots that a server fetches at once. Each is held in
+/// memory.
+const READS_MAX: usize = 16;
+
+/// The gRPC services `boss.v1.Blobs` and `boss.v1.StorageBlobs`.
 #[derive(Clone)]
 pub(crate) struct BlobsService {
     sessions: Arc<Sessions>,
     reads: Reads,
+    permits: Arc<Semaphore>,
 }
 
 impl BlobsService {
     /// Creates the service, which reads from `reads` and reaches agents through `sessions`.
     #[must_use]
     pub(crate) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
-        Self { sessions, reads }
+        Self { sessions, reads, permits: Arc::new(Semaphore::new(READS_MAX)) }
+    }
+
+    /// The id and the address at which an agent opens a connection to this server.
+    fn own_endpoint(&self) -> (u64, String) {
+        let id = self.sessions.deps.server_id;
+        let own = self.sessions.deps.handle.members().into_iter().find(|member| member.id == id);
+        (id.0, own.map(|member| member.api).unwrap_or_default())
     }
 
     async fn calling_node(&self, identity: &Identity) -> Result<(NodeName, View), Error> {
@@ -73,11 +88,7 @@ impl Blobs for BlobsService {
                 Err(error) => return Err(Error::Precondition(error.to_string()).into()),
             }
         }
-        let id = self.sessions.deps.server_id;
-        let own_member =
-            self.sessions.deps.handle.members().into_iter().find(|member| member.id == id);
-        resolved.server_id = id.0;
-        resolved.server_address = own_member.map(|member| member.api).unwrap_or_default();
+        (resolved.server_id, resolved.server_address) = self.own_endpoint();
         Ok(Response::new(resolved))
     }
 
@@ -110,6 +121,16 @@ impl Blobs for BlobsService {
         let identity = Identity::from_request(&request).map_err(Error::from)?;
         let (node, view) = self.calling_node(&identity).await?;
         Ok(Response::new(review(&view, &node, request.into_inner().uids)))
+    }
+
+    async fn list_image_uses(
+        &self,
+        request: Request<v1::ListImageUsesRequest>,
+    ) -> Result<Response<v1::ImageUseList>, Status> {
+        let identity = Identity::from_request(&request).map_err(Error::from)?;
+        let (node, view) = self.calling_node(&identity).await?;
+        let items = crate::scan::scan(&view, || crate::uses::images(&view, &node));
+        Ok(Response::new(v1::ImageUseList { items }))
     }
 }
 
@@ -216,28 +237,31 @@ fn nodes_with_imported_image(view: &View, requester: &NodeName, name: &Reference
 
 fn review(view: &View, node: &NodeName, uids: Vec<String>) -> v1::SnapshotReview {
     let mut deleted: HashSet<String> = uids.into_iter().collect();
-    let mut unassigned = Vec::new();
-    for record in view.list(Kind::PodSnapshot, None) {
+    let mut review = v1::SnapshotReview::default();
+    let kinds = [Kind::PodSnapshot, Kind::StorageSnapshot, Kind::BuildCacheEntry];
+    for record in kinds.into_iter().flat_map(|kind| view.list(kind, None)) {
         let Some(uid) = deleted.take(&record.metadata().uid) else { continue };
-        let Some(snapshot) = v1::PodSnapshot::from_object(&record.object) else { continue };
+        review.namespaces.insert(uid.clone(), record.key.namespace.clone());
+        if let Some(entry) = builds::entry_spec(record) {
+            match entry.node_name == node.as_str() {
+                _ if builds::is_pending(entry) => {}
+                true => review.build_steps.push(uid),
+                false => review.unassigned.push(uid),
+            }
+            continue;
+        }
+        let placement = Placement::of(&record.object);
         // Keep unassigned copies while the snapshot is under-replicated. Such a copy may be the
         // only one left, for example if a status restored from a backup lists nodes that no longer
         // exist.
-        let lacks_copies = snapshot.status.as_ref().is_some_and(|status| !status.reason.is_empty());
-        match Phase::of(snapshot) {
+        let is_surplus = placement.reason.is_empty() && !placement.lists(node.as_str());
+        match placement.phase() {
             Phase::Failed => drop(deleted.insert(uid)),
-            Phase::Ready if !is_assigned(snapshot, node) && !lacks_copies => unassigned.push(uid),
+            Phase::Ready if is_surplus => review.unassigned.push(uid),
             Phase::Pending | Phase::Captured | Phase::Ready | Phase::Lost => {}
         }
     }
-    for entry in view.list(Kind::BuildCacheEntry, None) {
-        let Some(uid) = deleted.take(&entry.metadata().uid) else { continue };
-        let finished = builds::entry_spec(entry).filter(|spec| !builds::is_pending(spec));
-        if finished.is_some_and(|spec| spec.node_name != node.as_str()) {
-            unassigned.push(uid);
-        }
-    }
-    v1::SnapshotReview { deleted: deleted.into_iter().collect(), unassigned }
+    v1::SnapshotReview { deleted: deleted.into_iter().collect(), ..review }
 }
 
 #[cfg(test)]
@@ -288,9 +312,10 @@ mod tests {
 
         let reviewed = review(&view, &other, vec!["s".to_owned(), "gone".to_owned()]);
         assert_eq!([reviewed.deleted, reviewed.unassigned], [["gone"], ["s"]]);
+        let namespaces = [("s".to_owned(), "a".to_owned())].into();
         assert_eq!(
             review(&view, &holder_node, vec!["s".to_owned()]),
-            v1::SnapshotReview::default()
+            v1::SnapshotReview { namespaces, ..v1::SnapshotReview::default() }
         );
     }
 }

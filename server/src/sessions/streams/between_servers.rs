@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{Input, Output, StreamRequest, legacy::map_open_error, not_connected};
+use super::{Input, Output, not_connected, tunnel_start};
 use crate::{
     error::{Error, status},
     sessions::Sessions,
@@ -24,7 +24,6 @@ impl Sessions {
     pub(super) async fn open_remote(
         &self,
         node: &NodeName,
-        request: StreamRequest,
         input: Input,
     ) -> Result<Output, Status> {
         let server = self.find_session_server(node).await?;
@@ -35,7 +34,7 @@ impl Sessions {
         let open = CancellationToken::new();
         let guard = open.clone().drop_guard();
         let input = input.chain(stream::pending()).take_until(open.cancelled_owned()).boxed();
-        let output = forward(peer.clone(), node, &request, input).await?;
+        let output = forward(peer.clone(), node, input).await?;
         // The connection stays open as long as the client is held.
         let keep_alive = (guard, peer);
         let output = stream::unfold((output, keep_alive), |(mut output, keep_alive)| async move {
@@ -68,17 +67,11 @@ impl Sessions {
     }
 }
 
-async fn forward(
-    mut peer: PeerClient,
-    node: &NodeName,
-    request: &StreamRequest,
-    input: Input,
-) -> Result<Output, Status> {
+async fn forward(mut peer: PeerClient, node: &NodeName, input: Input) -> Result<Output, Status> {
     let opening = ForwardedStreamOpening {
         node_name: node.to_string(),
-        start: Some(request.start.clone()),
-        caller_uid: request.holder.caller_uid.clone(),
-        namespace: request.holder.namespace.clone(),
+        start: Some(tunnel_start()),
+        ..ForwardedStreamOpening::default()
     };
     // Do not consume the caller's input until the other server has accepted the stream.
     let (accept, accepted) = oneshot::channel::<Input>();
@@ -91,7 +84,7 @@ async fn forward(
             let _ = accept.send(input);
             Ok(response.into_inner().filter_map(async |frame| frame_message(frame)).boxed())
         }
-        Err(refusal) => Err(map_open_error(&request.start.purpose, refusal)),
+        Err(refusal) => Err(map_peer_error(refusal)),
     }
 }
 
@@ -114,7 +107,7 @@ fn sendable<T: Send + 'static>(
 
 /// Passes on another server's own error unchanged, and turns a transport failure into
 /// `Unavailable`.
-pub(super) fn map_peer_error(error: Status) -> Status {
+fn map_peer_error(error: Status) -> Status {
     match status::read_refusal(&error) {
         Some(_) => error,
         None => Error::Unavailable(format!(

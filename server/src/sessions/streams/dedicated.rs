@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use boss_base::sealing;
 use boss_proto::{
     ids::ServerId,
-    v1::{OpenStream, StreamAnswer, StreamEnd, StreamFrame, stream_frame::Body, to_node},
+    v1::{OpenStream, StreamAnswer, StreamFrame, stream_frame::Body, to_node},
 };
 use bytes::Bytes;
 use futures_util::{
@@ -18,10 +18,9 @@ use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
 
 use super::{
-    Input, Output, StreamRequest,
-    table::{
-        DialRefused, PendingDial, SECRET_LEN, StreamHandle, Streams, Transport, session_ended,
-    },
+    Input, Output,
+    table::{PendingDial, SECRET_LEN, StreamHandle, Streams, session_ended},
+    tunnel_start,
 };
 use crate::{
     error::Error,
@@ -39,48 +38,29 @@ pub(super) struct ServerEndpoint {
     pub(super) address: String,
 }
 
-/// The result of asking an agent to dial.
-pub(super) enum DialOutcome {
-    /// The agent has connected.
-    Connected(Output),
-    /// The agent cannot open a second connection to this server. The unused input is returned.
-    NotReached(Input),
-}
-
 impl Session {
     /// Asks the agent to dial a connection for a stream.
     pub(super) async fn request_connection(
         &self,
-        request: &StreamRequest,
         input: Input,
         endpoint: ServerEndpoint,
-    ) -> Result<DialOutcome, Error> {
+    ) -> Result<Output, Error> {
         let secret = sealing::random::<SECRET_LEN>()
             .map_err(|error| Error::Unavailable(error.to_string()))?;
-        let (caller, mut connected) = oneshot::channel();
-        let transport = Transport::Dialing(PendingDial { secret, input, caller });
-        let handle = self.register(request, transport).await?;
+        let (caller, connected) = oneshot::channel();
+        let handle =
+            self.streams.open(self.reserve_slot().await?, PendingDial { secret, input, caller });
         let open_stream = OpenStream {
             stream_id: handle.id,
             secret: Bytes::copy_from_slice(&secret),
             server_id: endpoint.id.0,
             server_address: endpoint.address,
-            start: Some(request.start.clone()),
+            start: Some(tunnel_start()),
         };
         self.send_reliably(to_node::Body::OpenStream(open_stream)).await?;
-        let result = tokio::time::timeout(DIAL_TIMEOUT, &mut connected).await.or_else(|elapsed| {
-            // The agent's connection may have been accepted just as the timeout fired. The agent
-            // then starts the program, so the caller must not be told to retry.
-            connected.close();
-            connected.try_recv().map(Ok).map_err(|_| elapsed)
-        });
-        match result {
-            Ok(Ok(Ok(frames))) => Ok(DialOutcome::Connected(message_stream(frames, handle))),
-            Ok(Ok(Err(DialRefused { end: StreamEnd { not_reached: true, error, .. }, input }))) => {
-                tracing::warn!(problem = error, "node failed to open a stream connection");
-                Ok(DialOutcome::NotReached(input))
-            }
-            Ok(Ok(Err(DialRefused { end, .. }))) => Err(Error::NodeRefused(end.error)),
+        match tokio::time::timeout(DIAL_TIMEOUT, connected).await {
+            Ok(Ok(Ok(frames))) => Ok(message_stream(frames, handle)),
+            Ok(Ok(Err(problem))) => Err(Error::NodeRefused(problem)),
             Ok(Err(_closed)) => Err(session_ended()),
             Err(_elapsed) => Err(Error::Unavailable(format!(
                 "the node did not open a stream connection within {DIAL_TIMEOUT:?}; try again"
@@ -121,7 +101,7 @@ async fn next_message(
 ) -> Result<Option<Bytes>, Error> {
     let frame = tokio::select! {
         biased;
-        reason = &mut handle.reason => return Err(reason.unwrap_or_else(|_| session_ended())),
+        () = handle.open.cancelled() => return Err(session_ended()),
         frame = frames.message() => frame,
     };
     let frame = frame.ok().flatten();

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{StreamHolder, StreamRequest, Streams, decode_response, dedicated::DialOutcome};
+use super::{Streams, decode_response};
 use crate::sessions::{Sessions, table::Session};
 
 impl Sessions {
@@ -27,23 +27,17 @@ impl Sessions {
         // Capacity for the dial request, and for the slot that every stream reserves.
         let (outbound, mut sent) = mpsc::channel(2);
         let superseded = CancellationToken::new();
-        let session = Session { id: 0, outbound, streams, purposes: Vec::new().into(), superseded };
-        let request = StreamRequest::new::<Tunnel>(&(), StreamHolder::default());
+        let session = Session { id: 0, outbound, streams, superseded };
         let input = input.map(|bytes| bytes.encode_to_vec().into()).boxed();
-        let call = async {
-            session.request_connection(&request, input, self.local_endpoint()).await.map_err(drop)
-        };
+        let call =
+            async { session.request_connection(input, self.local_endpoint()).await.map_err(drop) };
         let deliver = async {
             let message = sent.recv().await.and_then(|result| result.ok()?.body);
             let Some(to_node::Body::OpenStream(open_stream)) = message else { return Err(()) };
             let head = frame_message(&open_stream);
             relayed.open(DIRECT_PATH, head).await.map_err(drop)?.map_err(drop)
         };
-        match tokio::try_join!(call, deliver).ok()? {
-            (DialOutcome::Connected(output), carrier) => {
-                Some((output.map(|message| decode_response::<Tunnel>(message?)).boxed(), carrier))
-            }
-            (DialOutcome::NotReached(_), _) => None,
-        }
+        let (output, carrier) = tokio::try_join!(call, deliver).ok()?;
+        Some((output.map(|message| decode_response::<Tunnel>(message?)).boxed(), carrier))
     }
 }

@@ -1,14 +1,23 @@
-//! A fake agent: the node's side of a session. It has no tunnel, so its streams are those of 0.3.0.
+//! A fake agent: the node's side of a session, and of the tunnel in which it serves logs.
 
-use std::time::Duration;
+use std::{collections::VecDeque, io, time::Duration};
 
-use boss_proto::v1::{
-    FromNode, Heartbeat, Hello, LogBatch, LogRecord, OpenLogs, OpenStream, StreamAnswer, StreamEnd,
-    StreamFrame, ToNode, Welcome, from_node, node_sessions_client::NodeSessionsClient,
-    stream_frame, to_node,
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::tunnel::{FRAME_BYTES_MAX, Frames, Listener, Refusal, Socket, write_message};
+use boss_proto::{
+    streams::{Purpose, Tunnel},
+    v1::{
+        FromNode, Heartbeat, Hello, LogBatch, LogRecord, LogsRequest, OpenStream, StreamAnswer,
+        StreamEnd, StreamFrame, ToNode, Welcome, from_node,
+        node_sessions_client::NodeSessionsClient, stream_frame, to_node,
+    },
 };
+use bytes::Bytes;
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::mpsc,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
@@ -19,6 +28,8 @@ pub(crate) struct Agent {
     outbound: mpsc::Sender<FromNode>,
     inbound: Streaming<ToNode>,
     sequence: u64,
+    /// The requests for connections that arrived while a heartbeat waited.
+    requested: VecDeque<OpenStream>,
 }
 
 impl Agent {
@@ -29,24 +40,13 @@ impl Agent {
             .session(ReceiverStream::new(messages))
             .await?
             .into_inner();
-        Ok(Self { outbound, inbound, sequence: 0 })
+        Ok(Self { outbound, inbound, sequence: 0, requested: VecDeque::new() })
     }
 
-    /// Opens a session and sends `Hello` like an older agent that does not support dedicated stream
-    /// connections.
+    /// Opens a session and sends `Hello`.
     pub(crate) async fn open(channel: Channel, name: &str) -> Result<(Self, Welcome), Status> {
-        Self::open_with_purposes(channel, name, &[]).await
-    }
-
-    /// Opens a session as an agent that supports dedicated connections for the given stream
-    /// purposes.
-    pub(crate) async fn open_with_purposes(
-        channel: Channel,
-        name: &str,
-        purposes: &[&str],
-    ) -> Result<(Self, Welcome), Status> {
         let mut agent = Self::connect(channel).await?;
-        let stream_purposes = purposes.iter().map(ToString::to_string).collect();
+        let stream_purposes = vec![Tunnel::NAME.to_owned()];
         let hello = Hello { node_name: name.to_owned(), stream_purposes, ..Default::default() };
         agent.send(from_node::Body::Hello(hello)).await;
         match agent.receive().await? {
@@ -60,8 +60,19 @@ impl Agent {
         let _ = self.outbound.send(FromNode { body: Some(body) }).await;
     }
 
-    /// Returns the next message. The end of the session is an error, even if it is clean.
+    /// Returns the next message that is not about a connection. The end of the session is an error,
+    /// even if it is clean.
     pub(crate) async fn receive(&mut self) -> Result<to_node::Body, Status> {
+        loop {
+            match self.receive_any().await? {
+                to_node::Body::OpenStream(open) => self.requested.push_back(open),
+                to_node::Body::CloseStream(_) => {}
+                other => return Ok(other),
+            }
+        }
+    }
+
+    async fn receive_any(&mut self) -> Result<to_node::Body, Status> {
         let message = tokio::time::timeout(TIMEOUT, self.inbound.message())
             .await
             .expect("timed out waiting for a server message");
@@ -98,59 +109,71 @@ impl Agent {
         tokio::time::timeout(TIMEOUT, confirmed).await.expect("no heartbeat was confirmed")
     }
 
-    /// Sends heartbeats without reading the responses for as long as it is polled, because a
-    /// session that is idle for a lease duration is closed.
-    pub(crate) async fn send_heartbeats_forever(&self) {
+    /// Sends heartbeats until the server asks for a connection.
+    pub(crate) async fn expect_open_stream(&mut self) -> Result<OpenStream, Status> {
         loop {
-            self.send(from_node::Body::Heartbeat(Heartbeat::default())).await;
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            if let Some(open) = self.requested.pop_front() {
+                return Ok(open);
+            }
+            self.heartbeat().await?;
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
-    }
-
-    pub(crate) async fn expect_open_stream(&mut self) -> OpenStream {
-        match self.receive().await.expect("the session is open") {
-            to_node::Body::OpenStream(open) => open,
-            other => panic!("expected OpenStream, got {other:?}"),
-        }
-    }
-
-    pub(crate) async fn expect_open_logs(&mut self) -> OpenLogs {
-        match self.receive().await.expect("the session is open") {
-            to_node::Body::OpenLogs(open) => open,
-            other => panic!("expected OpenLogs, got {other:?}"),
-        }
-    }
-
-    /// Sends one batch of lines, numbered from `first`.
-    pub(crate) async fn send_lines(&self, stream_id: u64, first: u64, lines: &[&str]) {
-        self.send(from_node::Body::LogBatch(batch(stream_id, first, lines))).await;
-    }
-
-    pub(crate) async fn end_stream(&self, stream_id: u64, error: &str) {
-        let end = StreamEnd { stream_id, error: error.to_owned(), ..StreamEnd::default() };
-        self.send(from_node::Body::StreamEnd(end)).await;
     }
 }
 
-/// Builds a batch of lines, numbered from `first`.
-fn batch(stream_id: u64, first: u64, lines: &[&str]) -> LogBatch {
-    let record = |(number, line): (u64, &&str)| LogRecord {
-        stream: "stdout".into(),
-        content: line.as_bytes().to_vec().into(),
-        sequence: number,
-        ..Default::default()
-    };
-    LogBatch { stream_id, records: (first..).zip(lines).map(record).collect() }
+/// An agent that keeps its session alive and opens its tunnel in the background, until it is dropped.
+pub(crate) struct ServingAgent {
+    calls: mpsc::Receiver<LogCall>,
+    tasks: Tasks,
 }
 
-/// The agent's side of a stream on a dedicated connection.
-pub(crate) struct DedicatedStream {
+impl ServingAgent {
+    pub(crate) async fn start(channel: Channel, name: &str) -> Self {
+        let (mut agent, _) = Agent::open(channel.clone(), name).await.unwrap();
+        agent.heartbeat_until_confirmed().await.unwrap();
+        let (sender, calls) = mpsc::channel(4);
+        let tasks = Tasks::new();
+        let owner = tasks.clone();
+        spawn(&tasks, async move {
+            while let Ok(open) = agent.expect_open_stream().await {
+                let connection = Connection::open(channel.clone(), open.stream_id, &open.secret);
+                if let Ok(connection) = connection.await {
+                    spawn(&owner, connection.serve(owner.clone(), sender.clone()));
+                }
+            }
+        });
+        Self { calls, tasks }
+    }
+
+    pub(crate) async fn expect_logs(&mut self) -> LogCall {
+        tokio::time::timeout(TIMEOUT, self.calls.recv())
+            .await
+            .expect("no logs were requested")
+            .unwrap()
+    }
+}
+
+impl Drop for ServingAgent {
+    fn drop(&mut self) {
+        self.tasks.cancel();
+    }
+}
+
+fn spawn(tasks: &Tasks, work: impl Future<Output = ()> + Send + 'static) {
+    let token = tasks.token();
+    tasks.spawn("fake agent", OnExit::Log, async move {
+        token.run_until_cancelled(Box::pin(work)).await;
+    });
+}
+
+/// The connection that carries a tunnel.
+pub(crate) struct Connection {
     outbound: mpsc::Sender<StreamFrame>,
     inbound: Streaming<StreamFrame>,
 }
 
-impl DedicatedStream {
-    pub(crate) async fn connect(
+impl Connection {
+    pub(crate) async fn open(
         channel: Channel,
         stream_id: u64,
         secret: &[u8],
@@ -162,19 +185,76 @@ impl DedicatedStream {
         Ok(Self { outbound, inbound: response.into_inner() })
     }
 
-    pub(crate) async fn send_lines(&self, lines: &[&str]) {
-        let message = batch(0, 1, lines).encode_to_vec().into();
-        let _ = self.outbound.send(frame(stream_frame::Body::Message(message))).await;
+    async fn serve(self, tasks: Tasks, calls: mpsc::Sender<LogCall>) {
+        let Self { outbound, mut inbound } = self;
+        let (transport, other_end) = tokio::io::duplex(1 << 16);
+        let (mut reader, mut writer) = tokio::io::split(other_end);
+        spawn(&tasks, async move {
+            while let Ok(Some(StreamFrame { body: Some(stream_frame::Body::Message(message)) })) =
+                inbound.message().await
+                && writer.write_all(&Bytes::decode(message).unwrap()).await.is_ok()
+            {}
+        });
+        spawn(&tasks, async move {
+            let mut buffer = vec![0; 1 << 14];
+            while let Ok(count @ 1..) = reader.read(&mut buffer).await {
+                let message = buffer[..count].to_vec().encode_to_vec().into();
+                let _ = outbound.send(frame(stream_frame::Body::Message(message))).await;
+            }
+        });
+        let Ok(mut listener) = Listener::handshake(transport).await else { return };
+        while let Some(call) = listener.accept().await {
+            let Some(pod_uid) = call
+                .path()
+                .strip_prefix("/logs/")
+                .and_then(|rest| rest.split('/').next())
+                .map(str::to_owned)
+            else {
+                call.refuse(&Refusal::Failed("the fake agent serves only logs".to_owned()));
+                continue;
+            };
+            let Ok(stream) = call.accept() else { continue };
+            let mut socket = Socket::start(&tasks, stream, ());
+            let calls = calls.clone();
+            spawn(&tasks, async move {
+                let request: io::Result<_> = Frames::new(&mut socket, FRAME_BYTES_MAX).next().await;
+                let _ = calls.send(LogCall { pod_uid, request: request.unwrap(), socket }).await;
+            });
+        }
+    }
+}
+
+/// A server's request for logs.
+pub(crate) struct LogCall {
+    pub(crate) pod_uid: String,
+    pub(crate) request: LogsRequest,
+    socket: Socket,
+}
+
+impl LogCall {
+    /// Sends one batch of lines, numbered from `first`.
+    pub(crate) async fn send_lines(&mut self, first: u64, lines: &[&str]) {
+        let record = |(number, line): (u64, &&str)| LogRecord {
+            stream: "stdout".into(),
+            content: line.as_bytes().to_vec().into(),
+            sequence: number,
+            ..Default::default()
+        };
+        let batch = LogBatch { stream_id: 0, records: (first..).zip(lines).map(record).collect() };
+        let message = frame(stream_frame::Body::Message(batch.encode_to_vec().into()));
+        write_message(&mut self.socket, &message).await.unwrap();
     }
 
-    pub(crate) async fn end(&self) {
-        let _ = self.outbound.send(frame(stream_frame::Body::End(StreamEnd::default()))).await;
+    pub(crate) async fn end(&mut self) {
+        let end = frame(stream_frame::Body::End(StreamEnd::default()));
+        write_message(&mut self.socket, &end).await.unwrap();
     }
 
     /// Waits until the server closes the stream.
     pub(crate) async fn closed(mut self) {
-        let closed = async { while let Ok(Some(_)) = self.inbound.message().await {} };
-        tokio::time::timeout(TIMEOUT, closed).await.expect("the server did not close the stream");
+        let mut rest = Vec::new();
+        let closed = tokio::time::timeout(TIMEOUT, self.socket.read_to_end(&mut rest)).await;
+        assert!(closed.is_ok(), "the server did not close the stream");
     }
 }
 

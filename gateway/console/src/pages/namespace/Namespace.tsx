@@ -1,9 +1,10 @@
-// The usage and quotas of one namespace.
+// The usage, quotas and storage of one namespace.
 
 import { useNamespace, useSession } from "../../api/session.ts";
 import { Title } from "../../components/basics.tsx";
 import { visible } from "../../model/format.ts";
 import { Quotas } from "./quotas.tsx";
+import { Storage } from "./storage.tsx";
 import { NamespaceUsage } from "./usage.tsx";
 
 export function NamespaceResources({ namespace }: { namespace: string }) {
@@ -11,6 +12,7 @@ export function NamespaceResources({ namespace }: { namespace: string }) {
     <div class="pair">
       <NamespaceUsage namespace={namespace} />
       <Quotas namespace={namespace} />
+      <Storage namespace={namespace} />
     </div>
   );
 }

@@ -17,6 +17,8 @@ interface Totals {
   memoryGibHours?: number;
   storageGibHours?: number;
   storedBytes?: string;
+  checkpointBytes?: string;
+  cacheMountBytes?: string;
 }
 
 interface Report {
@@ -65,6 +67,8 @@ export function NamespaceUsage({ namespace }: { namespace: string }) {
     Memory: `${amount(totals.memoryGibHours)} GiB-hours`,
     Storage: `${amount(totals.storageGibHours)} GiB-hours`,
     "Stored now": bytes(Number(totals.storedBytes ?? 0)),
+    Checkpoints: bytes(Number(totals.checkpointBytes ?? 0)),
+    "Cache mounts": bytes(Number(totals.cacheMountBytes ?? 0)),
     Starts: count(Number(totals.starts ?? 0)),
     Since: new Date(data.since).toLocaleString("sv"),
   };

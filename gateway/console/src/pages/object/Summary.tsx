@@ -25,6 +25,7 @@ import { useListed } from "../lists/useListed.ts";
 import { useMembership } from "../lists/useMembership.ts";
 import { NamespaceResources } from "../namespace/Namespace.tsx";
 import { Quotas } from "../namespace/quotas.tsx";
+import { Storage } from "../namespace/storage.tsx";
 import { Data } from "./Data.tsx";
 import { Events } from "./Events.tsx";
 import { Routes } from "./Routes.tsx";
@@ -217,6 +218,7 @@ export function Summary({ item }: { item: Item }) {
         </Card>
         {node ? <Providers node={node} /> : <Conditions object={item.object as Resource} />}
       </div>
+      {node && healthOf(item).label !== "NotReady" && <Storage node={item.name} />}
       <Contents item={item} />
       {belongs && <Members item={item} belongs={belongs} />}
       <Events item={item} />

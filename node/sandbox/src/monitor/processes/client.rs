@@ -20,8 +20,6 @@ pub(in crate::monitor) struct Client {
     pub(super) is_starter: bool,
     /// Whether the process ends some time after the last such client has disconnected.
     pub(super) is_owner: bool,
-    /// Whether the client knows only the frames of release 0.3.0.
-    pub(in crate::monitor) is_legacy: bool,
     /// The offset of the next output to send.
     pub(super) offset: u64,
     /// The frame that precedes the output, until it has been queued.
@@ -42,7 +40,6 @@ impl Client {
             peer_id,
             is_starter: false,
             is_owner: false,
-            is_legacy: false,
             offset: 0,
             info: None,
             socket: socket.filter(|socket| socket.set_nonblocking(true).is_ok()),
@@ -123,11 +120,7 @@ impl Client {
     }
 
     fn queue(&mut self, frame: &AttachFrame) {
-        match frame {
-            AttachFrame::Record(_) | AttachFrame::Finished(_) if self.is_legacy => {}
-            AttachFrame::Skipped(_) if self.is_legacy => self.socket = None,
-            _ => frame.write(&mut self.unsent),
-        }
+        frame.write(&mut self.unsent);
     }
 
     /// Returns whether everything has been written.

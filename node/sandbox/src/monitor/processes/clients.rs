@@ -6,10 +6,10 @@ use boss_proto::limits::COMMAND_UNREAD_INPUT_BYTES_MAX;
 use rustix::event::PollFd;
 
 use super::{client::Client, stdio::Stdio};
-use crate::{commands::record::Record, control::Report, monitor::control::Server};
+use crate::{commands::record::Record, monitor::control::Server};
 
 /// How long a process keeps waiting for a starter that has lost its connection.
-pub(in crate::monitor) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(in crate::monitor) struct Clients {
@@ -95,12 +95,9 @@ impl Clients {
     }
 
     /// Removes the clients that have received everything.
-    pub(super) fn remove_finished(&mut self, record: &Record, mut server: Option<&mut Server>) {
+    pub(super) fn remove_finished(&mut self) {
         for client in self.attached.extract_if(.., |client| client.is_finished()) {
             self.is_released |= client.is_owner;
-            if let (true, Some(end), Some(server)) = (client.is_legacy, &record.end, &mut server) {
-                server.send(client.peer_id, &Report::Ran(end.kind.clone()));
-            }
         }
     }
 

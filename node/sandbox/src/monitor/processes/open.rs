@@ -49,7 +49,7 @@ impl Processes {
         let Some(process) = self.get(&request.id) else { return Ok(()) };
         // The request that created the pod is not known here. Its caller is the first to attach,
         // and names an offset when it reconnects.
-        if process.is_main() && !client.is_legacy && request.linger.is_none() {
+        if process.is_main() && request.linger.is_none() {
             let is_reconnect = request.offset.is_some() && !process.clients.has_starter();
             request.is_starter &= expects_starter && (is_first || is_reconnect);
         }

@@ -20,6 +20,7 @@ use crate::{
         Runtime,
         monitored::{IMPORT_DIR, move_if_present},
     },
+    volumes::MOVED_MEMORY_PREFIX,
 };
 
 impl Engine {
@@ -164,7 +165,15 @@ impl Import {
             self.runtime.import(spec, &dir).await.map_err(io::Error::other)?;
         }
         let root = self.runtime.description().root.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        move_if_present(&dir.join(VOLUMES_DIR), &volumes_dir(root, &self.spec.id.pod_uid()))?;
+        let volumes = volumes_dir(root, &self.spec.id.pod_uid());
+        move_if_present(&dir.join(VOLUMES_DIR), &volumes)?;
+        for entry in fs::read_dir(&dir)? {
+            let name = entry?.file_name();
+            if name.to_string_lossy().starts_with(MOVED_MEMORY_PREFIX) {
+                boss_base::files::create_private_directory(&volumes)?;
+                move_if_present(&dir.join(&name), &volumes.join(&name))?;
+            }
+        }
         let checkpoint = Checkpoint::of_pod(&dir);
         if checkpoint.dir().exists() {
             // The snapshot's files were synced when they were restored.

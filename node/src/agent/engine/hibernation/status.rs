@@ -4,6 +4,7 @@ use boss_proto::{
     hibernation::{is_requested, restored_from, transition},
     intent::{PodPhase, Reason, SandboxState},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
+    quantity::Bytes,
     v1,
 };
 
@@ -101,6 +102,7 @@ fn show_hibernated(pod: &Pod, status: &mut v1::PodStatus) {
     status.phase = PodPhase::Running.to_string();
     status.sandbox_state.clone_from(&reason);
     status.pod_ip.clear();
+    status.checkpoint_size = Bytes(pod.hibernation.checkpoint_bytes).to_string();
     for condition in &mut status.conditions {
         let is_ready = condition.r#type.ends_with("Ready");
         // The init containers have completed, but an adopted pod may no longer have their exits.

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use boss_proto::{
+    disk::DataKind,
     ids::Uid,
     quantity::Bytes,
     streams::Volumes as Purpose,
@@ -12,11 +13,13 @@ use boss_proto::{
         volumes_answer::Body as Response, volumes_start::Body as Request,
     },
 };
+use futures_util::future::BoxFuture;
 use pbjson_types::Timestamp;
 
 use super::{Error, NodeClaims, parse_claim};
 use crate::{
     agent::streams::channels::{Closed, Output},
+    disk::{Item, Owner, Scope, Store},
     volumes::{ClaimStore, Entry, Record, claim_uid},
 };
 
@@ -24,6 +27,8 @@ use crate::{
 /// retention period.
 const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// How long a write that needs room waits for one purge, which must ask the servers.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Claims = BTreeMap<Uid, PersistentVolumeClaim>;
 
@@ -75,11 +80,7 @@ impl NodeClaims {
     }
 
     /// Purges the oldest matching volume in the trash, and returns whether there was one.
-    pub(crate) async fn purge_oldest(
-        &self,
-        reason: &str,
-        is_eligible: impl Fn(&Entry) -> bool,
-    ) -> bool {
+    async fn purge_oldest(&self, reason: &str, is_eligible: impl Fn(&Entry) -> bool) -> bool {
         let purge = async {
             let mut entries = self.with_store(ClaimStore::entries).await?;
             entries.retain(|entry| entry.is_trashed && is_eligible(entry));
@@ -167,6 +168,33 @@ impl NodeClaims {
         let claims =
             self.client.list(&self.query()).await?.objects.into_iter().filter_map(parse_claim);
         Ok(claims.map(|claim| (claim_uid(&claim), claim)).collect())
+    }
+}
+
+impl Store for NodeClaims {
+    fn items(&self, _: Scope) -> BoxFuture<'_, Vec<Item>> {
+        let item = |entry: Entry| {
+            let Record { namespace, namespace_uid, released_at, .. } = entry.record.clone();
+            let owner = Owner { name: namespace, uid: namespace_uid };
+            let store = self.volumes.claims();
+            let paths = [store.path_of(&entry)];
+            if !entry.is_trashed {
+                let kind = released_at.map_or(DataKind::Claims, |_| DataKind::ReleasedVolumes);
+                return Item::new(owner, kind, paths);
+            }
+            let claims = self.clone();
+            let purge = async move {
+                let purge =
+                    claims.purge_oldest("the node needs the space", |other| other.id == entry.id);
+                let _ = tokio::time::timeout(PURGE_TIMEOUT, Box::pin(purge)).await;
+            };
+            let released_s = released_at.unwrap_or(0).unsigned_abs();
+            Item::new(owner, DataKind::Trash, paths).removable(released_s, purge)
+        };
+        Box::pin(async move {
+            let entries = self.with_store(ClaimStore::entries).await.unwrap_or_default();
+            entries.into_iter().map(item).collect()
+        })
     }
 }
 

@@ -10,11 +10,14 @@ use boss_proto::{
     key::Key,
     lifetime::unix_ms,
     object::Resource,
-    v1::PersistentVolumeClaim,
+    v1::{ObjectReference, PersistentVolumeClaim},
 };
 
 use super::{Error, NodeClaims};
-use crate::{agent::storage_snapshots::CLAIM_ROOT, volumes::claim_uid};
+use crate::{
+    agent::{status::events::Severity, storage_snapshots::CLAIM_ROOT},
+    volumes::claim_uid,
+};
 
 const BACKOFF_INITIAL: Duration = Duration::from_millis(500);
 /// A failed restore may have fetched much data, so it is not repeated often.
@@ -30,8 +33,20 @@ impl NodeClaims {
         let token = self.tasks.token();
         let work = async move {
             let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
+            let mut reported = String::new();
             while let Err(error) = Box::pin(claims.restore_files(&uid, &key)).await {
                 tracing::warn!(claim = %key, %error, "cannot restore the claim; retrying");
+                let message = error.to_string();
+                if let Some(events) = claims.events.get().filter(|_| reported != message) {
+                    let claim = ObjectReference {
+                        kind: key.kind.to_string(),
+                        namespace: key.namespace.clone(),
+                        name: key.name.clone(),
+                        uid: uid.to_string(),
+                    };
+                    events.emit_for_object(claim, Severity::Warning, "RestoreFailed", &*message);
+                }
+                reported = message;
                 tokio::time::sleep(backoff.next_delay(&*claims.clock)).await;
             }
             claims.restoring.lock().expect("the lock is not poisoned").remove(&uid);

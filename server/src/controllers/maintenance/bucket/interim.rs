@@ -47,7 +47,7 @@ pub(super) fn due(view: &View, backed_up_revision: u64) -> Due {
 }
 
 fn is_leaving(pod: &Pod) -> bool {
-    hibernation::is_hibernated(pod) && hibernation::annotation(pod, hibernation::FAILURE).is_none()
+    hibernation::is_hibernated(pod) && hibernation::failure(pod).is_none()
 }
 
 /// Limits the time that interim backups take. Its times are on the monotonic clock.

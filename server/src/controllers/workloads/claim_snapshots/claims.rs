@@ -8,6 +8,7 @@ use boss_proto::{
         MOVE_ERROR, MOVE_TO, RestoreReason, awaits_data_source, pending_restore, rebind,
         requested_move,
     },
+    hibernation::MovePhase,
     ids::NodeName,
     intent::PodPhase,
     key::Key,
@@ -15,8 +16,9 @@ use boss_proto::{
     lifetime::unix_ms,
     references,
     storage_snapshots::{self, Location, Phase},
-    v1::{Node, PersistentVolumeClaim, PodSpec, StorageSnapshot},
+    v1::{ClaimMove, Node, PersistentVolumeClaim, PodSpec, StorageSnapshot},
 };
+use boss_raft::ApplyVersion;
 use boss_raft::state::{
     Record, View,
     feasible::{
@@ -31,7 +33,7 @@ use crate::{
         conditions::{self, DesiredCondition},
         events::EventType,
         leader::Write,
-        workloads::storage_snapshots::lookup::{self, Snapshot},
+        workloads::snapshots::lookup::{self, Snapshot},
     },
     sessions::snapshots::is_ready,
 };
@@ -41,6 +43,8 @@ use crate::{
 const FOR_CLAIM: &str = "boss.dev/for-claim";
 /// The condition that says why a claim does not have its `dataSource` yet.
 const DATA_SOURCE_READY: &str = "DataSourceReady";
+/// The time after which the failed snapshot of a clone is taken again.
+const CLONE_RETRY_MS: u64 = 20_000;
 
 struct Planner<'a> {
     view: &'a View,
@@ -67,6 +71,7 @@ pub(super) fn plan(view: &View, now_ms: u64, plan: &mut Plan) {
             planner.recover();
         } else if pending_restore(claim).is_some() {
             planner.replace_lost_origin();
+            planner.report_deleted_origin();
         }
     }
     for record in view.list(Kind::StorageSnapshot, None).filter(|record| !record.is_terminating()) {
@@ -133,6 +138,10 @@ impl<'a> Planner<'a> {
                         "StorageSnapshot {name} is not a stored snapshot of the claim: name another"
                     )
                 } else if let Some(obstacle) = storage_snapshots::obstacle(snapshot.object) {
+                    let age_ms = self.now_ms.saturating_sub(lookup::created_ms(snapshot.record));
+                    if is_clone && snapshot.phase() == Phase::Failed && age_ms > CLONE_RETRY_MS {
+                        self.plan.add(&snapshot.record.key, Write::delete(snapshot.record));
+                    }
                     obstacle
                 } else {
                     let mut claim = self.claim.clone();
@@ -145,12 +154,30 @@ impl<'a> Planner<'a> {
         let is_pending =
             self.snapshot(&name).is_some_and(|snapshot| snapshot.phase() == Phase::Pending);
         let reason = if is_pending { "SnapshotPending" } else { "SnapshotUnavailable" };
-        let desired = DesiredCondition {
-            r#type: DATA_SOURCE_READY,
-            status: "False",
-            reason,
-            message: &problem,
-        };
+        if !is_pending {
+            self.plan.warn(self.record, reason, problem.clone());
+        }
+        self.set_not_ready(reason, &problem);
+    }
+
+    /// Tells the owner of a claim whose snapshot was deleted before its first pod.
+    fn report_deleted_origin(&mut self) {
+        let origin = pending_restore(self.claim)
+            .filter(|origin| origin.reason == RestoreReason::DataSource.as_str());
+        let Some(origin) = origin else { return };
+        let name = &origin.snapshot_name;
+        if self.snapshot(name).is_none_or(|snapshot| snapshot.uid() != origin.snapshot_uid) {
+            let problem = format!(
+                "StorageSnapshot {name} was deleted before the claim got its files: delete the claim, and restore another"
+            );
+            self.plan.warn(self.record, "SnapshotUnavailable", problem.clone());
+            self.set_not_ready("SnapshotUnavailable", &problem);
+        }
+    }
+
+    fn set_not_ready(&mut self, reason: &'static str, message: &str) {
+        let desired =
+            DesiredCondition { r#type: DATA_SOURCE_READY, status: "False", reason, message };
         let mut claim = self.claim.clone();
         let generation = self.record.metadata().generation;
         conditions::set(
@@ -239,8 +266,25 @@ impl<'a> Planner<'a> {
             let annotations = &mut claim.metadata.get_or_insert_default().annotations;
             annotations.remove(MOVE_TO);
             annotations.insert(MOVE_ERROR.to_owned(), problem.clone());
+            self.record_move(&mut claim, MovePhase::Failed, problem.clone());
             let event = (EventType::Warning, "MoveFailed", problem);
             self.plan.add_with_event(self.record, Write::update(self.record, claim), event);
+        }
+    }
+
+    /// Sets `status.lastMove` from the stored request, if all servers know that field.
+    fn record_move(&self, claim: &mut PersistentVolumeClaim, phase: MovePhase, message: String) {
+        if self.view.apply_version() >= ApplyVersion::WITH_STORAGE_LEDGER {
+            claim.status.get_or_insert_default().last_move = Some(ClaimMove {
+                phase: phase.to_string(),
+                source_node: self
+                    .record
+                    .assigned_node()
+                    .map(|node| node.to_string())
+                    .unwrap_or_default(),
+                target_node: requested_move(self.claim).unwrap_or_default().to_owned(),
+                message,
+            });
         }
     }
 
@@ -267,6 +311,11 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         let node = self.check_target(target)?;
+        self.record_move(&mut claim, MovePhase::Copying, String::new());
+        if claim != *self.claim {
+            self.plan.add(&record.key, Write::status(record, claim));
+            return Ok(());
+        }
         // From the claim's revision in this name on, no new pod has got the claim. So a snapshot
         // that is taken once the last pod has ended has all that the claim will ever hold here.
         let uid = &record.metadata().uid;
@@ -291,6 +340,7 @@ impl<'a> Planner<'a> {
                 Err(snapshot.object.status.clone().unwrap_or_default().message)
             }
             Phase::Ready if !is_used => {
+                self.record_move(&mut claim, MovePhase::Succeeded, String::new());
                 rebind(&mut claim, Some(node), snapshot.object, RestoreReason::Moved);
                 let event = (
                     EventType::Normal,

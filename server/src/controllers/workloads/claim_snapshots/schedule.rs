@@ -1,12 +1,12 @@
 //! Decides which scheduled snapshots are due, and which have expired. Pure.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
 use boss_proto::{
-    claims::{awaits_data_source, pending_restore},
+    claims::pending_restore,
     intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
@@ -22,12 +22,10 @@ use crate::{
     controllers::{
         events::EventType,
         leader::Write,
-        workloads::{
-            lifetimes::rollback,
-            storage_snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
-        },
+        workloads::snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
     },
     schedule::Schedule,
+    uses::Uses,
 };
 
 /// The part of a source's name that fits into the name of its snapshot.
@@ -109,11 +107,15 @@ impl Schedules {
                 now_ms.saturating_sub(deleted_ms) >= DELETED_CLAIM_RETENTION_MS
             }
         });
-        if !scheduled.is_empty() {
-            let needed = needed_by_claims(view);
-            for (source, snapshots) in &scheduled {
-                prune(view, source, snapshots, &needed, plan);
-            }
+        let mut uses = HashMap::new();
+        for (source, snapshots) in &scheduled {
+            let namespace = &*source.key.namespace;
+            let is_needed = |record: &Record| {
+                let uses =
+                    uses.entry(namespace).or_insert_with(|| Uses::in_namespace(view, namespace));
+                uses.find(record).is_some()
+            };
+            prune(view, source, snapshots, is_needed, plan);
         }
     }
 }
@@ -185,25 +187,11 @@ fn has_files(source: &Record) -> bool {
     (is_claim_ready || is_pod_ready) && !source.is_terminating()
 }
 
-/// The namespaces and names of the snapshots that claims are yet to be restored from.
-fn needed_by_claims(view: &View) -> HashSet<(&str, &str)> {
-    let needed = view.list(Kind::PersistentVolumeClaim, None).filter_map(|record| {
-        let claim = record.claim()?;
-        let name = if awaits_data_source(claim) {
-            &claim.spec.as_ref()?.data_source.as_ref()?.name
-        } else {
-            &pending_restore(claim)?.snapshot_name
-        };
-        Some((record.key.namespace.as_str(), name.as_str()))
-    });
-    needed.collect()
-}
-
 fn prune(
     view: &View,
     source: &Source,
     snapshots: &[Snapshot<'_>],
-    needed: &HashSet<(&str, &str)>,
+    mut is_needed: impl FnMut(&Record) -> bool,
     plan: &mut Plan,
 ) {
     let source = source.get(view);
@@ -218,10 +206,12 @@ fn prune(
     if let Some((source, latest)) = source.zip(latest) {
         name_if_pod_is_lost(source, latest, plan);
     }
-    let starting_pod =
-        source.and_then(|source| source.pod()).filter(|pod| PodPhase::of(pod) == PodPhase::Pending);
-    let pod_origin =
-        starting_pod.and_then(|pod| pod.status.as_ref()).map(|status| &status.restored_from);
+    let last = snapshots.iter().rfind(|snapshot| snapshot.phase() != Phase::Pending);
+    if let Some((source, problem)) =
+        source.zip(last.and_then(|last| storage_snapshots::obstacle(last.object)))
+    {
+        plan.warn(source, "ScheduledSnapshotFailed", problem);
+    }
     if source.is_some_and(|source| mark_last_before_reset(source, snapshots, plan)) {
         return;
     }
@@ -232,12 +222,8 @@ fn prune(
         expired(&phases, retain).into_iter().map(move |index| group[index])
     });
     for Snapshot { record, object } in expired {
-        let is_needed = needed.contains(&(&*record.key.namespace, &*record.key.name))
-            || pod_origin == Some(&record.key.name)
-            || source.and_then(|source| rollback::requested(source))
-                == Some(record.key.name.as_str())
-            || latest.is_some_and(|latest| std::ptr::eq(latest, object));
-        if !is_needed && !record.is_terminating() {
+        let is_latest = latest.is_some_and(|latest| std::ptr::eq(latest, object));
+        if !is_latest && !record.is_terminating() && !is_needed(record) {
             plan.add(&record.key, Write::delete_unchanged(record));
         }
     }

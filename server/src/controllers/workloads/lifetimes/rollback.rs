@@ -7,7 +7,7 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View};
 
-use crate::controllers::workloads::storage_snapshots::lookup::{SANDBOX_ID, Snapshot};
+use crate::controllers::workloads::snapshots::lookup::{SANDBOX_ID, Snapshot};
 
 /// The annotation that makes a pending reset restore a StorageSnapshot, as `POD_UID/NAME`.
 pub(crate) const ROLLBACK: &str = "boss.dev/rollback";

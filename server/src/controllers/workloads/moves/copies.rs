@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{
-    claims,
     hibernation::{self, Location},
     intent::{PodPhase, RunState, SandboxState},
     key::Key,
@@ -18,6 +17,7 @@ use boss_proto::{
 use boss_raft::state::{Digest, Record, View};
 
 use super::plan::is_stopped;
+use crate::uses;
 
 /// The annotation that names the pod for which the controller has created a snapshot.
 pub(crate) const FOR_POD: &str = "boss.dev/for-pod";
@@ -147,6 +147,8 @@ impl Copies {
                     "the node no longer has the pod's checkpoint: see the pod's events".to_owned()
                 }
                 Phase::Ready => continue,
+                // The upload continues once the bucket is back, but its caller must not wait for that.
+                Phase::Pending if status.reason.starts_with("Bucket") => status.message,
                 Phase::Pending if age_ms(stored, now_ms) < PENDING_MS_MAX => {
                     is_pending = true;
                     continue;
@@ -196,7 +198,7 @@ pub(super) fn pod_of(snapshot: &Record) -> Option<Key> {
 }
 
 /// Whether a successor's node has restored the snapshot to its own disk.
-pub(super) fn has_own_copy(pod: &Pod) -> bool {
+pub(crate) fn has_own_copy(pod: &Pod) -> bool {
     let is_reported = pod.status.as_ref().is_some_and(|status| status.observed_generation > 0);
     let states = [SandboxState::Running, SandboxState::Suspended, SandboxState::Hibernated];
     let has_exited =
@@ -224,8 +226,8 @@ pub(super) fn retention(view: &View, record: &Record, now_ms: u64) -> Retention 
         return Retention::Obsolete;
     };
     let id = record.metadata().annotations.get(FOR_MOVE).map_or("", String::as_str);
-    let pod = pod_of(record).and_then(|key| view.get(&key)?.pod());
-    let is_needed = pod.is_some_and(|pod| {
+    let user = pod_of(record).and_then(|key| view.get(&key));
+    let is_needed = user.and_then(|user| user.pod()).is_some_and(|pod| {
         let is_failed = matches!(Phase::of(snapshot), Phase::Failed | Phase::Lost);
         let is_uploading = hibernation::is_requested(pod)
             && Location::of(pod) == Location::Bucket
@@ -237,19 +239,12 @@ pub(super) fn retention(view: &View, record: &Record, now_ms: u64) -> Retention 
         is_uploading
             || is_stored
             || hibernation::active_move(pod).is_some_and(|(progress, _)| progress.id == id)
-            || (hibernation::restored_from(pod) == Some(record.key.name.as_str())
-                && !has_own_copy(pod))
     });
-    let claim = snapshot
-        .spec
-        .as_ref()
-        .and_then(|spec| view.claim(&record.key.namespace, &spec.claim_name)?.claim());
-    if is_needed {
+    let claim =
+        snapshot.spec.as_ref().and_then(|spec| view.claim(&record.key.namespace, &spec.claim_name));
+    if is_needed || user.is_some_and(|user| uses::is_needed_by(user, record)) {
         Retention::Needed
-    } else if claim
-        .and_then(claims::pending_restore)
-        .is_some_and(|origin| origin.snapshot_uid == record.metadata().uid)
-    {
+    } else if claim.is_some_and(|claim| uses::is_needed_by(claim, record)) {
         Retention::NeededByClaim
     } else {
         Retention::Obsolete

@@ -2,10 +2,9 @@
 //! hibernation that has failed, and storing it in the bucket. Pure.
 
 use boss_proto::{
-    hibernation::{self, FAILURE, Location, MovePhase},
+    hibernation::{self, Location, MovePhase},
     inodes::{self, Cause},
     intent::{PodPhase, Reason, RunState},
-    key::Key,
     kind::Kind,
     lifetime::{self, Suspension},
     object::Resource,
@@ -24,7 +23,7 @@ use crate::controllers::leader::Write;
 
 /// The shortest delay before an idle pod is considered again, if it could not be hibernated.
 const IDLE_RETRY_MS: u64 = 300_000;
-/// The limit for a node's message in an annotation.
+/// The limit for a node's message in the status.
 const MESSAGE_CHARS_MAX: usize = 1_024;
 
 pub(super) fn next_step(
@@ -50,7 +49,7 @@ pub(super) fn next_step(
     if after_ms == 0 || !is_idle {
         return None;
     }
-    let has_failed = hibernation::annotation(pod, FAILURE).is_some();
+    let has_failed = hibernation::failure(pod).is_some();
     let at_ms = idle_since_ms + if has_failed { after_ms.max(IDLE_RETRY_MS) } else { after_ms };
     if at_ms > now_ms {
         return Some(Step::Wait(at_ms));
@@ -80,7 +79,7 @@ pub(super) fn reverted(pod: &Pod, message: &str) -> Pod {
 
 fn with_failure(mut pod: Pod, message: &str) -> Pod {
     let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
-    pod.metadata.get_or_insert_default().annotations.insert(FAILURE.to_owned(), message);
+    hibernation::update_progress(&mut pod, |progress| progress.failure = message);
     pod
 }
 
@@ -135,11 +134,7 @@ fn upload_image(
     name: &str,
     now_ms: u64,
 ) -> Result<Option<Step>, String> {
-    let created_ms =
-        |record: &Record| record.metadata().creation_timestamp.as_ref().map(lifetime::unix_ms);
-    let (record, snapshot) = view
-        .get(&Key::new(Kind::PodSnapshot, &*pod.key.namespace, name))
-        .filter(|record| !record.is_terminating() && created_ms(record) <= created_ms(pod))
+    let (record, snapshot) = crate::uses::base_snapshot(view, pod, name)
         .and_then(|record| Some((record, PodSnapshot::from_object(&record.object)?)))
         .ok_or_else(|| format!("snapshot {name}, which it started from, was deleted or is newer than the pod: use the location Node"))?;
     if let Some(problem) = snapshots::obstacle(snapshot) {
@@ -205,7 +200,7 @@ pub(in crate::controllers::workloads) fn hibernate_victim(
     let is_running = PodPhase::of(pod) == PodPhase::Running
         && hibernation::run_state(pod) != Some(RunState::Stopped)
         && !hibernation::frees_resources(pod);
-    let has_failed = hibernation::annotation(pod, FAILURE).is_some();
+    let has_failed = hibernation::failure(pod).is_some();
     (is_allowed && is_running && !has_failed && is_supported(view, record))
         .then(|| Write::update(record, hibernated_for(pod, Cause::Eviction)))
 }

@@ -178,6 +178,9 @@ fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> 
             spec.node_name
         ));
     }
+    if let Some(problem) = deleted_image(view, record) {
+        return Some(problem);
+    }
     if let Some(volume) = spec.volumes.iter().find(|volume| volume.host_path.is_some()) {
         return Some(format!(
             "its hostPath volume {} stays on its node: use a PersistentVolumeClaim",
@@ -193,6 +196,15 @@ fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> 
             other.key.name
         ))
     })
+}
+
+/// Explains that only the pod's node still has the snapshot that its files are on top of.
+fn deleted_image(view: &View, record: &Record) -> Option<String> {
+    let mut names = boss_proto::snapshots::used_by(record.pod()?.spec.as_ref()?);
+    let name = names.find(|name| crate::uses::base_snapshot(view, record, name).is_none())?;
+    Some(format!(
+        "snapshot {name}, which it started from, was deleted: take a snapshot of the pod, and restore that first"
+    ))
 }
 
 /// Whether the pod's provider declares the feature `hibernate`.
@@ -287,6 +299,9 @@ fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Op
     let copies = Copies::last(view, record, progress);
     let waiting = match state::is_hibernated(pod).then(|| copies.progress(view, now_ms)) {
         Some(Progress::Ready) => {
+            if let Some(problem) = deleted_image(view, record) {
+                return Some(fail(pod, "CannotMove", problem));
+            }
             let progress = PodMove {
                 phase: MovePhase::Restoring.to_string(),
                 paused: false,

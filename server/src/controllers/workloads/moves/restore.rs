@@ -7,26 +7,36 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     references,
-    v1::{Pod, PodMove, PodSpec},
+    v1::{Pod, PodHibernationStatus, PodMove, PodSpec},
 };
 use boss_raft::state::{Record, View};
 
 use super::plan::{self, Note, Step};
-use crate::scheduler::{
-    place_on_create::PlaceOnCreate,
-    restore::{self, TRIED_NODES},
-};
+use crate::scheduler::{place_on_create::PlaceOnCreate, restore};
 
 /// The interval at which a node is sought for a pod that its own cannot restore.
 const SEARCH_INTERVAL_MS: u64 = 2_000;
 
-/// Builds the pod that continues `old`, with the requirements of its checkpoint.
+/// Builds the pod that continues `old`.
 pub(super) fn successor(view: &View, old: &Pod, now_ms: u64) -> Pod {
+    let mut successor = plan::successor(old, now_ms);
+    hibernation::legacy::write_all(&mut successor, &inherited_progress(view, old));
+    successor
+}
+
+/// Returns what the successor of `old` must know about its checkpoint and its files, because the
+/// node of `old` may be gone by the wake.
+pub(super) fn inherited_progress(view: &View, old: &Pod) -> PodHibernationStatus {
     let name = old.spec.as_ref().map_or("", |spec| &spec.node_name);
     let node = view.get(&Key::cluster(Kind::Node, name)).and_then(|record| record.node());
-    let mut successor = plan::successor(old, now_ms);
-    restore::annotate_successor(&mut successor, old, node);
-    successor
+    let tried_nodes = restore::has_inherited_checkpoint(old)
+        .then(|| hibernation::progress(old).tried_nodes.clone());
+    PodHibernationStatus {
+        restore_requirements: restore::of_pod(old, node),
+        tried_nodes: tried_nodes.unwrap_or_default(),
+        images: crate::uses::pinned_images(old),
+        ..PodHibernationStatus::default()
+    }
 }
 
 /// Returns the step that precedes those of [`plan::next_step`], if there is one.
@@ -106,13 +116,13 @@ fn try_another_node(
         spec.node_name,
         hibernation::restore_failure(pod)?
     );
-    let mut tried: Vec<&str> = restore::listed(pod, TRIED_NODES).collect();
-    if !tried.contains(&spec.node_name.as_str()) {
-        tried.push(&spec.node_name);
-    }
-    tried.push(target.as_str());
     let mut moving = pod.clone();
-    moving.metadata.as_mut()?.annotations.insert(TRIED_NODES.to_owned(), tried.join(","));
+    hibernation::update_progress(&mut moving, |progress| {
+        if !progress.tried_nodes.contains(&spec.node_name) {
+            progress.tried_nodes.push(spec.node_name.clone());
+        }
+        progress.tried_nodes.push(target.to_string());
+    });
     moving.status.as_mut()?.last_move = Some(PodMove {
         id: Uid::random().to_string(),
         phase: MovePhase::Pending.to_string(),

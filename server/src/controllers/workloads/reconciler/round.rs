@@ -101,7 +101,7 @@ impl<W: Workload> Reconciler<W> {
         if is_resolved {
             // The rejected write is no longer needed. Its backoff has elapsed, so the next plan
             // follows immediately.
-            self.rejections.remove(key);
+            self.forget_rejection(record);
         }
         let pods = plan.steps.iter().filter(|step| step.starts_or_stops_pod()).count();
         let is_deferred = pods > 0 && !self.backpressure.allows(pods);

@@ -22,7 +22,7 @@ use crate::{
         leader::Write,
         workloads::{
             claim_snapshots::{policy_of, restore_advice},
-            storage_snapshots::lookup,
+            snapshots::lookup,
         },
     },
     sessions::snapshots::is_ready,

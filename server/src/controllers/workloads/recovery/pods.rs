@@ -25,7 +25,7 @@ use crate::{
         workloads::{
             lifetimes::{reset_successor, transfer_dependents},
             moves::FOR_POD,
-            storage_snapshots::lookup::created_ms,
+            snapshots::lookup::created_ms,
         },
     },
     derived_pod::{self, Derivation},

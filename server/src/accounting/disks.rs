@@ -1,0 +1,110 @@
+//! Sums what the nodes report about their disks, and finds the quotas that a node enforces.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use boss_proto::{
+    disk::DataKind,
+    ids::NodeName,
+    key::Key,
+    kind::Kind,
+    quantity::Bytes,
+    v1::{DiskUsageItem, NodeQuota, object::Body},
+};
+use boss_raft::state::{View, quota::QuotaResource};
+
+use super::namespace_record;
+
+/// Sums the items of one namespace or of all, by namespace and kind.
+pub(crate) fn sum(view: &View, namespace: &str, items: Vec<DiskUsageItem>) -> Vec<DiskUsageItem> {
+    let namespaces = view.list(Kind::Namespace, None);
+    let names: HashMap<&str, &str> =
+        namespaces.map(|record| (&*record.metadata().uid, &*record.key.name)).collect();
+    let mut sums: BTreeMap<(String, Option<DataKind>, String), DiskUsageItem> = BTreeMap::new();
+    for mut item in items {
+        // The data of a deleted namespace does not belong to a later one with its name.
+        let uid = std::mem::take(&mut item.namespace_uid);
+        if !uid.is_empty() || namespace_record(view, &item.namespace).is_none() {
+            names.get(uid.as_str()).copied().unwrap_or_default().clone_into(&mut item.namespace);
+        }
+        if !namespace.is_empty() && item.namespace != namespace {
+            continue;
+        }
+        let key = (item.namespace.clone(), item.kind.parse().ok(), item.kind.clone());
+        let sum = sums.entry(key).or_insert(DiskUsageItem {
+            bytes: 0,
+            reclaimable_bytes: 0,
+            ..item.clone()
+        });
+        sum.bytes = sum.bytes.saturating_add(item.bytes);
+        sum.reclaimable_bytes = sum.reclaimable_bytes.saturating_add(item.reclaimable_bytes);
+    }
+    sums.into_values().filter(|sum| sum.bytes > 0).collect()
+}
+
+/// Returns an item for each snapshot in the bucket, with the data that no other one has.
+pub(crate) fn in_bucket(view: &View) -> Vec<DiskUsageItem> {
+    let uids: HashSet<&str> =
+        view.list(Kind::StorageSnapshot, None).map(|record| &*record.metadata().uid).collect();
+    let mut counted = HashSet::new();
+    let records = [Kind::PodSnapshot, Kind::StorageSnapshot]
+        .into_iter()
+        .flat_map(|kind| view.list(kind, None));
+    let items = records.filter_map(|record| {
+        let namespace = &record.key.namespace;
+        let size = match record.object.body.as_ref()? {
+            Body::PodSnapshot(snapshot) => {
+                let status = snapshot.status.as_ref().filter(|status| status.in_bucket)?;
+                let content = status.content.as_ref()?;
+                let blobs = content.layers.iter().chain(&content.files);
+                let new = blobs.filter(|blob| counted.insert((namespace, &blob.digest)));
+                new.map(|blob| bytes(&blob.size)).sum()
+            }
+            Body::StorageSnapshot(snapshot) => {
+                let status = snapshot.status.as_ref();
+                let status =
+                    status.filter(|status| status.nodes.is_empty() && status.reason.is_empty())?;
+                bytes(if uids.contains(&*status.parent_uid) {
+                    &status.uploaded
+                } else {
+                    &status.size
+                })
+            }
+            _ => return None,
+        };
+        Some(DiskUsageItem { namespace: namespace.clone(), ..DataKind::Bucket.item(size) })
+    });
+    items.collect()
+}
+
+/// Returns the part of a namespace's quotas that other nodes do not use.
+pub(crate) fn node_quota(view: &View, node: &NodeName, namespace: &str) -> NodeQuota {
+    let left = |resource, used_here: &dyn Fn() -> u64| {
+        let limit = view.quota_limit(namespace, resource)?;
+        let used = u64::try_from(view.quota_usage(namespace, resource)).unwrap_or(u64::MAX);
+        Some(limit.saturating_sub(used.saturating_sub(used_here())))
+    };
+    let checkpoints = || {
+        let pods = view.pods_on_node(node).filter(|record| record.key.namespace == namespace);
+        pods.filter_map(|record| {
+            record.inspect_pod(|pod| Some(bytes(&pod.status.as_ref()?.checkpoint_size)))
+        })
+        .sum()
+    };
+    let cache_mounts = || {
+        let status = view
+            .get(&Key::cluster(Kind::Node, node.as_str()))
+            .and_then(|record| record.node()?.status.as_ref());
+        status.and_then(|status| status.cache_mounts.get(namespace)).map_or(0, |size| bytes(size))
+    };
+    NodeQuota {
+        checkpoint_bytes: left(QuotaResource::CheckpointStorage, &checkpoints),
+        cache_mount_bytes: match namespace_record(view, namespace) {
+            Some(_) => left(QuotaResource::CacheMountStorage, &cache_mounts),
+            None => Some(0),
+        },
+    }
+}
+
+fn bytes(quantity: &str) -> u64 {
+    quantity.parse::<Bytes>().unwrap_or_default().0
+}
