@@ -294,7 +294,7 @@ pub trait Runtime: SandboxStore {
         Vec::new()
     }
 
-    /// Estimates the memory that a checkpoint of the sandbox would save. See [`checkpoint_size`].
+    /// Estimates the memory that a checkpoint of the sandbox would save.
     fn checkpoint_bytes(&self, _id: &SandboxId) -> u64 {
         0
     }

@@ -229,13 +229,14 @@ async fn other_tenants_are_denied(cluster: &Cluster) {
 
 async fn quota_and_expiry_are_enforced(cluster: &Cluster, source: &Sandbox) {
     let bossctl = Bossctl::of(cluster);
-    shell(source, "echo brief > /marker").await.unwrap();
+    let write = "busybox head -c 3000000 /dev/urandom > /new";
+    shell(source, write).await.unwrap();
     bossctl
         .succeed(&["snapshot", "create", "source", "brief", "--expires", "1h", "--replicas", "1"])
         .await;
     assert_eq!(status(cluster, "brief").await.nodes, ["node-1"]);
-    // Each snapshot has another layer of three megabytes.
-    shell(source, "echo more > /marker").await.unwrap();
+    // Each snapshot adds three megabytes to the three that they all share.
+    shell(source, write).await.unwrap();
     let quota = "kind: ResourceQuota\nmetadata: {name: q}\nspec: {hard: {snapshots.storage: 8Mi}}";
     apply(&bossctl, &[quota]).await;
     assert_fails(&bossctl, "snapshot create source more", "quota snapshots.storage").await;

@@ -90,6 +90,13 @@ async fn snapshots_of_both_kinds_that_the_last_release_has_stored_are_verified_a
         cluster.upgrade_node(node).await;
     }
     let (new, client) = (Bossctl::of(&cluster), cluster.client(1));
+    // A verification that finds a node disconnected is repeated only a minute later.
+    let are_connected = async || {
+        let output = new.run(&["df", "-o", "json"]).await;
+        let is_whole = output.stdout.contains(r#""unavailableNodeCount": 0"#);
+        if is_whole { Ok(()) } else { Err(output.stderr) }
+    };
+    cluster.wait("the agents have reconnected", are_connected).await;
     for name in ["peers", "bucket"] {
         for kind in ["podsnapshot", "storagesnapshot"] {
             new.succeed(&["annotate", kind, name, "boss.dev/verify=now"]).await;
