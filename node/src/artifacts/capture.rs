@@ -157,6 +157,7 @@ impl Capture {
         })?;
         let mut blobs = Vec::new();
         let mut content = store.image_content(&parent, &mut blobs)?;
+        let inherited_bytes = snapshots::own_bytes(&content);
         if parent.snapshot.is_none() && parent.access != Access::Anybody {
             let name: Reference = origin.image_name.parse()?;
             content.private_base = name.at(parent.digest.clone()).to_string();
@@ -167,7 +168,7 @@ impl Capture {
             blobs.push(layer);
         }
         self.store_files(&mut content, &mut blobs)?;
-        self.check_limits(&content)?;
+        self.check_limits(&content, inherited_bytes)?;
         content.config = config_json(&with_container(parent.config, origin))?;
         if let Some(files) = &self.inodes_in_use {
             boss_proto::inodes::add_to_content(&mut content, files);
@@ -206,7 +207,8 @@ impl Capture {
         Ok(())
     }
 
-    fn check_limits(&self, content: &v1::ImageContent) -> Result<(), Error> {
+    /// The quota may count the inherited layers already, which only the servers know.
+    fn check_limits(&self, content: &v1::ImageContent, inherited_bytes: u64) -> Result<(), Error> {
         if content.layers.len() > LAYERS_MAX {
             return Err(Error::Snapshot(format!(
                 "it would have more than {LAYERS_MAX} layers, one for each snapshot that the pod descends from: \
@@ -214,7 +216,9 @@ impl Capture {
             )));
         }
         match self.quota {
-            Some(remaining) if snapshots::own_bytes(content) > remaining => {
+            Some(remaining)
+                if snapshots::own_bytes(content) > remaining.saturating_add(inherited_bytes) =>
+            {
                 Err(Error::OverQuota(Bytes(remaining)))
             }
             _ => Ok(()),
