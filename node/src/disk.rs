@@ -22,6 +22,7 @@ use boss_proto::{
     v1,
 };
 use futures_util::future::{BoxFuture, join_all};
+use nix::sys::statfs;
 use tokio::{runtime::Handle, sync::Mutex as AsyncMutex};
 
 use self::measure::Sizes;
@@ -177,6 +178,11 @@ impl Ledger {
         })
     }
 
+    /// Whether `bytes` fit on the disk of `dir` without the removal of anything.
+    pub(crate) fn has_room(&self, dir: &Path, bytes: u64) -> bool {
+        Disk::of(dir).is_ok_and(|disk| self.try_reserve(&disk, bytes).is_some())
+    }
+
     /// Makes room for the next `bytes` of a stream, which must ask again before it writes more.
     pub(crate) async fn ensure(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         self.reserve(dir, bytes).await.map(drop)
@@ -298,6 +304,11 @@ impl<'a> Disk<'a> {
     fn lacking(&self, bytes: u64) -> u64 {
         pressure::lacking_bytes(self.path, bytes)
     }
+}
+
+/// Whether the path exists and is on a tmpfs.
+pub(crate) fn is_tmpfs(path: &Path) -> bool {
+    statfs::statfs(path).is_ok_and(|stats| stats.filesystem_type() == statfs::TMPFS_MAGIC)
 }
 
 async fn remove(items: Vec<(Item, u64)>, is_enough: impl Fn(DataClass) -> bool) {

@@ -12,7 +12,7 @@ use boss_proto::{hibernation, intent::RunState, v1};
 use super::{
     compare::{self, Report},
     fault::{Fault, Guarantee},
-    model::{CLAIM, Files, Key, State, tenant},
+    model::{CLAIM, Files, Key, State, TMPFS, tenant},
     operations::Scope,
     step::Step,
     surroundings::{image, webhooks::SIDECAR},
@@ -147,6 +147,8 @@ pub(super) async fn verify(world: &mut World, slot: usize) -> Result<(), Fault> 
     let files = world.model.files_of(slot);
     let sandbox = world.model.sandboxes[&slot].clone();
     let mut contents = sandbox.contents;
+    contents.has_inherited_memory |=
+        contents.programs.is_none() && files.keys().any(|path| path.starts_with(TMPFS));
     let report = eventually(async || {
         let report = read_report(world, slot).await?;
         if contents.programs.is_none() {

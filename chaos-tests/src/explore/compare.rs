@@ -23,7 +23,7 @@ pub(super) struct Report {
 pub(super) fn check(contents: &Contents, files: &Files, report: &Report) -> Result<(), Fault> {
     check_programs(contents, report)?;
     check_files(files, &report.files, |path| contents.is_partial && !path.starts_with(CLAIM))?;
-    match report.charged_bytes {
+    match report.charged_bytes.filter(|_| !contents.has_inherited_memory) {
         Some(charged) if charged < report.tmpfs_bytes => Err(Guarantee::UsageIsCounted.violated(
             "files in memory do not count toward their pod",
             format!("{} bytes in the tmpfs, {charged} in the cgroup", report.tmpfs_bytes),

@@ -128,6 +128,8 @@ pub(super) struct Contents {
     pub(super) programs: Option<BTreeMap<String, Answer>>,
     /// Whether the processes were restored from a checkpoint, which may end their timed waits.
     pub(super) was_restored: bool,
+    /// Whether the tmpfs has files of an earlier container, whose cgroup they still count toward.
+    pub(super) has_inherited_memory: bool,
     /// Whether the owner was told that inode numbers have changed.
     pub(super) was_warned_of_inodes: bool,
 }

@@ -185,7 +185,8 @@ async fn the_restore_of_many_small_files_stops_before_disk_pressure() {
     };
     cluster.wait("the claim has an event", is_reported).await;
     disk.leave_free(100 * MIB);
-    copy.wait_ready(WAIT_TIMEOUT).await.unwrap();
+    // `wait_ready` would fail while the pod's status still has the last attempt.
+    cluster.wait_for_phase("copy", "Running").await;
     assert_eq!(shell(&copy, "ls /data | busybox wc -l").await.unwrap().trim(), "4000");
     run(&cluster, "rm -f data copy").await;
 }

@@ -127,9 +127,8 @@ impl NetworkManager {
 
 /// Creates a directory whose files never reach a disk, even if /run is on one.
 fn create_in_memory(dir: &Path) -> io::Result<()> {
-    const TMPFS_MAGIC: i64 = 0x0102_1994;
     files::create_private_directory(dir)?;
-    if rustix::fs::statfs(dir)?.f_type != TMPFS_MAGIC {
+    if !crate::disk::is_tmpfs(dir) {
         mount("tmpfs", dir, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=700")?;
     }
     Ok(())

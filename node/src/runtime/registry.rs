@@ -38,6 +38,12 @@ pub struct Options {
 }
 
 impl Options {
+    pub(super) fn ledger(&self) -> crate::disk::Ledger {
+        self.images.as_ref().map(|images| images.ledger().clone()).unwrap_or_default()
+    }
+}
+
+impl Options {
     /// Returns options for only the built-in providers, which need no state directory.
     #[must_use]
     pub fn new(program: PathBuf) -> Self {

@@ -66,6 +66,8 @@ const LAYER: &str = "disks";
 /// The number of starts after which an image gets its own warm guest. Creating the guest costs a
 /// boot and 100 MiB of disk, and breaks even after about this many starts.
 const STARTS_FOR_DEDICATED_GUEST: u32 = 16;
+/// The room that the two warm guests of one start may need.
+const WARM_GUESTS_BYTES: u64 = 512 << 20;
 const COUNTED_IMAGES_MAX: usize = 4_096;
 /// A pod with any of these capabilities can use drivers that an ordinary boot does not load.
 const DRIVER_CAPABILITIES: CapabilitySet =
@@ -104,7 +106,7 @@ impl VmProvider {
                 program: options.program.clone(),
             },
             store: options.images.clone(),
-            ledger: options.images.as_ref().map(Images::ledger).cloned().unwrap_or_default(),
+            ledger: options.ledger(),
             kernel: OnceCell::new(),
             host: Mutex::default(),
             created_at: SystemClock.monotonic(),
@@ -169,6 +171,7 @@ impl VmProvider {
             kvm_attempt: None,
             exports_modules: false,
             warm: None,
+            has_room: false,
             mounted: None,
             root: None,
             images: None,
@@ -249,9 +252,11 @@ impl VmProvider {
             };
             let is_new = saved.is_none() && hibernated.is_none();
             job.warm = Some(shape).filter(|_| self.config.warm_starts && is_new);
+            job.has_room = self.ledger.has_room(&self.config.cache_dir, WARM_GUESTS_BYTES);
             job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
             let image = resources.image.as_ref();
             let is_frequent = job.images.is_some()
+                && job.has_room
                 && hibernated.is_none()
                 && image.is_some_and(|image| self.is_started_often(image.digest.to_string()));
             job.mounted = is_frequent.then(|| WarmMounts {

@@ -67,7 +67,10 @@ impl WasmProvider {
             containers: ContainerProvider::new(options),
             program: config.program.clone(),
             node_program: options.program.clone(),
-            cache: Cache::new(options.state_dir.join(super::converted::WASM_MODULES)),
+            cache: Cache::new(
+                options.state_dir.join(super::converted::WASM_MODULES),
+                options.ledger(),
+            ),
         }
     }
 

@@ -8,10 +8,9 @@ use std::{
 };
 
 use boss_base::files::create_private_directory;
-use rustix::fs::statfs;
 
-/// The `statfs` magic number of tmpfs.
-const TMPFS: i64 = 0x0102_1994;
+use crate::disk::is_tmpfs;
+
 const RUNTIME_DIR_VARIABLE: &str = "XDG_RUNTIME_DIR";
 
 /// The agent's directory on a tmpfs, created on first use.
@@ -60,10 +59,6 @@ fn candidates() -> impl Iterator<Item = PathBuf> {
         env::var_os(RUNTIME_DIR_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
     let roots = [Some(PathBuf::from("/run")), runtime_dir, Some(PathBuf::from("/dev/shm"))];
     roots.into_iter().flatten().filter(|path| is_tmpfs(path))
-}
-
-fn is_tmpfs(path: &Path) -> bool {
-    statfs(path).is_ok_and(|stats| stats.f_type == TMPFS)
 }
 
 /// Creates a private directory. The parent may be world-writable, so an existing directory must

@@ -186,6 +186,13 @@ impl Settings {
         self.warm_with_timeout(host, shape, self.timeout).await
     }
 
+    /// Whether [`Self::warm`] would find its guest in the cache.
+    #[must_use]
+    pub fn has_warm(&self, host: &Host, shape: Shape) -> bool {
+        let contains = |key: String| Ok(Cache::open(&self.cache)?.contains("warm", &key));
+        warm_key(host, shape).and_then(contains).unwrap_or(false)
+    }
+
     /// Returns a warm guest that has also mounted an image and an empty disk, and has read the
     /// image's common files. It contains no pod data.
     pub async fn warm_with_mounts(
@@ -236,7 +243,7 @@ impl Settings {
         shape: Shape,
         timeout: Duration,
     ) -> io::Result<SavedGuest> {
-        let key = format!("{} {} {shape:?}", host_key(&host.qemu, &host.boot)?, host.accelerator);
+        let key = warm_key(host, shape)?;
         let boot = async |dir: &Path| {
             let saved = SavedGuest::in_dir(dir);
             let (mut machine, _agent, _volumes) =
@@ -310,6 +317,10 @@ async fn start(
     // Keep the port open. A guest saved with closed ports would first have to notice that they are
     // open.
     Ok((machine, agent, ports.volumes))
+}
+
+fn warm_key(host: &Host, shape: Shape) -> io::Result<String> {
+    Ok(format!("{} {} {shape:?}", host_key(&host.qemu, &host.boot)?, host.accelerator))
 }
 
 fn host_key(qemu: &Path, boot: &Path) -> io::Result<String> {

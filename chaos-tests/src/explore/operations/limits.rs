@@ -1,7 +1,7 @@
 //! Imposes and lifts quotas, webhooks, nearly full disks and the throttling of the bucket.
 
 use boss_proto::v1;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Done, Operation};
 use crate::explore::{
@@ -16,6 +16,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "reach-quota",
         |model, slot| model.exists(slot) && !model.quotas.contains(tenant(slot)),
         reach_quota
+    )
+    .on_cluster(),
+    operation!(
+        "reach-storage-quota",
+        |model, slot| model.exists(slot) && !model.quotas.contains(tenant(slot)),
+        reach_storage_quota
     )
     .on_cluster(),
     operation!(
@@ -49,6 +55,17 @@ async fn reach_quota(world: &mut World, step: Step) -> Done {
             json!({ "snapshots.storage": "1Mi" }),
         ],
     );
+    set_quota(world, tenant, hard).await
+}
+
+/// Sets quotas that one or two checkpoints reach, and any cache mount.
+async fn reach_storage_quota(world: &mut World, step: Step) -> Done {
+    let checkpoints = step.pick(0, &["1Mi", "20Mi"]);
+    let hard = json!({ "checkpoints.storage": checkpoints, "cachemounts.storage": "1Ki" });
+    set_quota(world, tenant(step.slot), hard).await
+}
+
+async fn set_quota(world: &mut World, tenant: &'static str, hard: Value) -> Done {
     world
         .apply(tenant, object("ResourceQuota", "limit", json!({ "spec": { "hard": hard } })))
         .await?;

@@ -69,7 +69,7 @@ fn a_schedule_keeps_the_snapshots_of_a_deleted_claim_and_reports_a_quota() {
 fn a_stopped_pod_moves_with_its_volume_in_memory() {
     replay(
         "stopped-memory-volume",
-        "create:0:55869,write:0:1,stop:0:14504,move:0:60056,move:0:0,audit:0:0",
+        "create:0:55869,fill-memory:0:29441,stop:0:14504,move:0:60056,move:0:0,audit:0:0",
     );
 }
 

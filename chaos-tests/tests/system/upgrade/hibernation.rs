@@ -10,9 +10,11 @@ use boss_chaos_tests::{
     requirements,
     snapshots::{import_shell, shell, sleeper},
     volume_snapshots::{claim, mount},
+    wait,
 };
 use boss_client::Sandbox;
-use boss_proto::v1::PersistentVolumeClaim;
+use boss_proto::v1::{PersistentVolumeClaim, Pod};
+use nix::sys::signal::Signal;
 
 use super::{release_dir, wait_for_newest_apply_version};
 
@@ -59,6 +61,67 @@ async fn sandboxes_that_the_last_release_has_started_or_hibernated_wake_and_move
         let after = cluster.wait("the sandbox is awake", async || read(&sandbox).await).await;
         assert_eq!((&after.process, after.gaps), (&before.process, 0), "{after:?}");
         assert!(after.value >= before.value, "{before:?} became {after:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_and_an_upload_that_are_under_way_during_the_upgrade_finish() {
+    if !requirements::is_root() {
+        return;
+    }
+    let Some(mut bucket) = Bucket::start().await else { return };
+    let Some(criu) = criu::program() else { return };
+    let mut cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
+    cluster.use_release(&release_dir());
+    bucket.configure(&cluster, "");
+    configure_criu(&cluster, &criu);
+    let mut cluster = Box::pin(cluster.bring_up()).await;
+    wait_for_hibernation(&cluster, 2).await;
+    import_shell(&cluster, &[]).await;
+    let old = Bossctl::of(&cluster).with_release(&release_dir());
+    let target = cluster.node_name(1).to_owned();
+    old.succeed(&["cordon", &target]).await;
+    let mut counters = Vec::new();
+    for name in ["moving", "uploading"] {
+        let sandbox = Sandbox::create(&cluster.client(1), counter(name)).await.unwrap();
+        sandbox.wait_ready(WAIT_TIMEOUT).await.unwrap();
+        let reading = read(&sandbox).await.unwrap();
+        counters.push((sandbox, reading));
+    }
+    old.succeed(&["uncordon", &target]).await;
+
+    // Neither operation can finish without its destination.
+    bucket.stop();
+    cluster.node(1).unwrap().signal(Signal::SIGSTOP);
+    let clients = [
+        old.start(&["move", "moving", "--to", &target], None),
+        old.start(&["suspend", "--hibernate", "--bucket", "uploading"], None),
+    ];
+    let have_begun = async || {
+        let names = old.succeed(&["get", "storagesnapshots", "-o", "name"]).await;
+        wait::holds(names.lines().count() == 2, names)
+    };
+    cluster.wait("both pods have a snapshot", have_begun).await;
+    clients.iter().for_each(|client| client.process().kill_now());
+
+    cluster.upgrade_server(1).await;
+    wait_for_newest_apply_version(&cluster).await;
+    cluster.upgrade_node(0).await;
+    cluster.node(1).unwrap().signal(Signal::SIGCONT);
+    cluster.upgrade_node(1).await;
+    bucket.restart().await;
+
+    for (name, node) in [("moving", target.as_str()), ("uploading", "")] {
+        let has_arrived = async || {
+            let pod = cluster.client(1).api::<Pod>("default").get(name).await;
+            let spec = pod.map_err(|error| error.to_string())?.spec.unwrap_or_default();
+            wait::holds(spec.node_name == node, format!("{name} is on {:?}", spec.node_name))
+        };
+        cluster.wait("the operation has finished", has_arrived).await;
+    }
+    for (sandbox, before) in counters {
+        let after = cluster.wait("the sandbox is awake", async || read(&sandbox).await).await;
+        assert_eq!((&after.process, after.gaps), (&before.process, 0), "{after:?}");
     }
 }
 

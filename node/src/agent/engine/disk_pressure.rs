@@ -9,7 +9,7 @@ use std::{
 
 use boss_base::tasks::OnExit;
 use boss_proto::ids::Uid;
-use boss_sandbox::{disk_usage::DiskUsage, logs};
+use boss_sandbox::{Workload, disk_usage::DiskUsage, logs};
 use tokio::time::timeout;
 
 use super::{Engine, Evictor};
@@ -133,8 +133,14 @@ fn usage(pod: &Uid, sandboxes: &[Sandbox], volumes: &Volumes) -> u64 {
             }
         }
     }
+    // The usage of a process sandbox already includes its deleted files.
+    let is_container = |sandbox: &&Sandbox| {
+        let spec = sandbox.runtime.inspect(&sandbox.id).ok().and_then(|found| found.spec);
+        spec.is_some_and(|spec| spec.workload != Workload::Process)
+    };
+    let containers = sandboxes.iter().filter(is_container);
     let processes =
-        sandboxes.iter().flat_map(|sandbox| sandbox.runtime.checkpoint_processes(&sandbox.id));
+        containers.flat_map(|sandbox| sandbox.runtime.checkpoint_processes(&sandbox.id));
     running += unlinked::bytes(processes, volumes.state_dir());
     running + ended.bytes() + volumes.pod_usage_bytes(pod)
 }

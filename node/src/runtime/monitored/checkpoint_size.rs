@@ -3,17 +3,16 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt, path::Path};
 
 use boss_sandbox::cgroup::{self, Cgroup, UnbackedMemory};
-use rustix::fs::{statfs, statvfs};
+use rustix::fs::statvfs;
 
-/// The `statfs` magic number of tmpfs.
-const TMPFS: i64 = 0x0102_1994;
+use crate::disk::is_tmpfs;
 
 /// `disk` is a directory on the disk that holds the sandbox's files.
 pub(super) fn estimate(groups: &[Cgroup], disk: &Path) -> u64 {
     let UnbackedMemory { private_bytes, mut shared_bytes, mapped_bytes } =
         cgroup::unbacked_memory(groups).unwrap_or_default();
     // On a disk that is itself a tmpfs, the cgroup counts the sandbox's files as shared memory.
-    if statfs(disk).is_ok_and(|stats| stats.f_type == TMPFS) {
+    if is_tmpfs(disk) {
         let pid = groups.first().and_then(|group| cgroup::members(&group.dir).first().copied());
         let in_volumes = pid.and_then(|pid| bytes_in_memory_volumes(pid, disk));
         shared_bytes = shared_bytes.min(mapped_bytes + in_volumes.unwrap_or(0));

@@ -64,6 +64,8 @@ pub(super) struct Job {
     /// Whether the guest loads kernel modules on demand.
     pub(super) exports_modules: bool,
     pub(super) warm: Option<Shape>,
+    /// Whether the cache's disk has room for a new warm guest. Without one, the guest boots.
+    pub(super) has_room: bool,
     /// Requests a warm guest of the shape `warm` with the image already mounted.
     pub(super) mounted: Option<WarmMounts>,
     /// The root file system. Its layers are packed into an [`EROFS`] image next to its `files`
@@ -128,7 +130,8 @@ impl Job {
                 on_thread(|| vm_support::populate_volumes(root))?;
             }
         }
-        let Some(shape) = self.warm else {
+        let is_available = |shape: &Shape| self.has_room || self.settings.has_warm(&host, *shape);
+        let Some(shape) = self.warm.filter(is_available) else {
             return Ok(Prepared { host, warm: None, mounted: None, modules });
         };
         let warm = Some(self.settings.warm(&host, shape).await?);

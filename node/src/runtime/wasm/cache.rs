@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     artifacts::snapshot_digest,
+    disk::Ledger,
     runtime::{Error, WaitReason},
 };
 
@@ -39,6 +40,7 @@ type EntryLock = tokio::sync::Mutex<()>;
 
 pub(super) struct Cache {
     dir: PathBuf,
+    ledger: Ledger,
     /// The digests of source files, so that a cached module is not read at each start.
     digests: Mutex<HashMap<FileVersion, String>>,
     /// The locks of the entries that are being built.
@@ -48,9 +50,10 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub(super) fn new(dir: PathBuf) -> Self {
+    pub(super) fn new(dir: PathBuf, ledger: Ledger) -> Self {
         Self {
             dir,
+            ledger,
             digests: Mutex::default(),
             entry_locks: Mutex::default(),
             compilers: Semaphore::new(COMPILERS_MAX),
@@ -159,6 +162,8 @@ impl Cache {
             Ok(compiled) => compiled,
             Err(error) => return Ok(Module::Invalid(error.to_string())),
         };
+        let reserved = self.ledger.reserve(&self.dir, compiled.len() as u64).await;
+        let _reserved = reserved.map_err(create_failed)?;
         let dir = self.dir.clone();
         let link = link.to_owned();
         let store = move || {
