@@ -23,6 +23,10 @@ pub const POPULATE_VOLUMES: &str = "boss.dev/populate-volumes";
 /// The container to use when a request names none, as in Kubernetes.
 pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
+/// The mutating webhooks that have changed a pod, as `CONFIGURATION/WEBHOOK` with commas between. Only
+/// admission writes it. They do not see the pod's forks and successors again.
+pub const MUTATED_BY: &str = "boss.dev/mutated-by";
+
 /// The disk bandwidth limit of each container in bytes per second, for reads and for writes.
 pub const DISK_BANDWIDTH: &str = "boss.dev/disk-bandwidth";
 

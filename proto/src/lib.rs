@@ -9,6 +9,7 @@ pub mod autoscaling;
 pub mod builds;
 pub mod claims;
 pub mod commands;
+pub mod containers;
 pub mod credentials;
 pub mod custom;
 pub mod defaults;

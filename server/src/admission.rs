@@ -131,6 +131,8 @@ pub struct LeaderInputs<'a> {
     pub ingress: Option<&'a crate::ingress::Settings>,
     /// The responses of webhooks. If `None`, a write that needs one is refused as pending.
     pub webhooks: Option<&'a Calls>,
+    /// Whether the server has derived the new pod from an admitted one.
+    pub is_fork: bool,
 }
 
 /// Runs all phases of admission, and returns the operation to propose.

@@ -366,6 +366,7 @@ impl Writes {
             policies,
             ingress: self.0.ingress.as_ref(),
             webhooks: None,
+            is_fork: false,
         }
     }
 

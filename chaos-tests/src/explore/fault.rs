@@ -34,14 +34,6 @@ pub struct Fault {
     pub detail: String,
 }
 
-/// Faults that are not fixed yet: a part of the summary or the detail, and a description. They end
-/// a run and are reported, but do not fail the exploration.
-const KNOWN: [(&str, &str); 3] = [
-    ("listed twice", "a webhook gets its own output in a derived pod"),
-    ("a build step has only one container", "an injected sidecar stops builds"),
-    ("`bossctl run` does not return", "`run` follows an injected sidecar"),
-];
-
 impl Guarantee {
     pub(super) fn violated(self, summary: impl Into<String>, detail: impl fmt::Display) -> Fault {
         Fault { guarantee: self, summary: summary.into(), detail: detail.to_string() }
@@ -49,16 +41,6 @@ impl Guarantee {
 }
 
 impl Fault {
-    /// The description of the known fault that this is an instance of.
-    #[must_use]
-    pub fn known_as(&self) -> Option<&'static str> {
-        let text = self.to_string();
-        KNOWN
-            .iter()
-            .find(|(pattern, _)| text.contains(pattern))
-            .map(|(_, description)| *description)
-    }
-
     /// Whether two faults have the same symptom.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {

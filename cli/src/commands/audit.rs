@@ -131,7 +131,12 @@ fn format_record(record: &Value) -> String {
     let seconds =
         i64::try_from(record["time"].as_u64().unwrap_or_default() / 1_000).unwrap_or_default();
     let action = match text(record, "type") {
-        "write" => format!("{} {}", text(record, "verb"), describe_target(record)),
+        "write" => format!(
+            "{} {} {}",
+            text(record, "verb"),
+            describe_target(record),
+            text(record, "podState")
+        ),
         "call" => format!("{} {}", text(record, "method"), text(record, "object")),
         other => format!(
             "{other} {}",

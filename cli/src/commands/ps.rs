@@ -3,7 +3,12 @@
 pub(super) mod format;
 
 use boss_client::Query;
-use boss_proto::{intent::PodPhase, kind::Kind, v1};
+use boss_proto::{
+    containers::{default_container, default_status},
+    intent::PodPhase,
+    kind::Kind,
+    v1,
+};
 
 use super::observe::pod_of;
 use crate::{
@@ -151,7 +156,7 @@ fn creation_time(pod: &v1::Pod) -> Option<i64> {
 
 fn row(pod: &v1::Pod, now: u64) -> Vec<String> {
     let spec = pod.spec.clone().unwrap_or_default();
-    let container = spec.containers.first().cloned().unwrap_or_default();
+    let container = default_container(pod).cloned().unwrap_or_default();
     let command = [container.command, container.args].concat().join(" ");
     let command = match command.char_indices().nth(COMMAND_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &command[..end]),
@@ -177,7 +182,7 @@ fn format_ports(spec: &v1::PodSpec) -> String {
 
 fn status(pod: &v1::Pod, now: u64) -> String {
     let status = pod.status.clone().unwrap_or_default();
-    let container = status.container_statuses.first().cloned().unwrap_or_default();
+    let container = default_status(pod).cloned().unwrap_or_default();
     let state = container.state.unwrap_or_default();
     let ago = |seconds: Option<i64>| output::age(seconds, now);
     let suffix = boss_kubernetes::columns::pod::failure_or_suspension(pod)

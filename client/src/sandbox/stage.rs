@@ -1,8 +1,9 @@
 //! Interprets a pod's status for callers that wait for it to start, become ready or exit. Pure.
 
 use boss_proto::{
-    annotations, hibernation,
-    intent::{PodPhase, RunState, SandboxState},
+    containers::default_status,
+    hibernation,
+    intent::{PodPhase, RestartPolicy, RunState, SandboxState},
     snapshots::is_restoring,
     start_failure::{StartFailureKind, termination},
     v1,
@@ -27,6 +28,10 @@ impl Stage {
     /// counts as started.
     pub(super) fn for_start(pod: &v1::Pod) -> Self {
         let message = pod.status.as_ref().map(|status| status.message.clone()).unwrap_or_default();
+        if let Some(end) = failure_beside_sidecar(pod) {
+            let (message, exit_code) = (end.message.clone(), u8::try_from(end.exit_code).ok());
+            return Self::Unreachable(NotStarted { reason: Reason::Failed, message, exit_code });
+        }
         let reason = match StartFailureKind::of(pod) {
             Some(StartFailureKind::Unschedulable) => Reason::Unschedulable,
             Some(StartFailureKind::Image) => Reason::Image,
@@ -91,6 +96,14 @@ impl Stage {
     }
 }
 
+/// Returns why the default container could not start, while others keep the pod from failing.
+fn failure_beside_sidecar(pod: &v1::Pod) -> Option<&v1::ContainerTerminated> {
+    let spec = pod.spec.as_ref().filter(|spec| spec.containers.len() > 1)?;
+    let end = default_status(pod)?.state.as_ref()?.terminated.as_ref()?;
+    let is_final = spec.restart_policy == RestartPolicy::Never.as_str() && !is_stopped(pod);
+    (is_final && end.started_at.is_none() && PodPhase::of(pod) == PodPhase::Pending).then_some(end)
+}
+
 pub(super) fn is_stopped(pod: &v1::Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.reason == STOPPED)
 }
@@ -110,8 +123,7 @@ pub(super) fn container<'a>(pod: &'a v1::Pod, name: &str) -> Option<&'a v1::Cont
             .chain(&status.init_container_statuses)
             .find(|container| container.name == name);
     }
-    let default = pod.metadata.as_ref()?.annotations.get(annotations::DEFAULT_CONTAINER);
-    statuses.iter().find(|container| Some(&container.name) == default).or(statuses.first())
+    default_status(pod)
 }
 
 /// Returns `None` until the container has exited or has restarted more than `restarts` times. An

@@ -8,6 +8,7 @@ use boss_client::{
     sandbox::{self, Error},
 };
 use boss_proto::{
+    containers::default_container,
     intent::{NetworkMode, SandboxClass},
     quantity::{Bytes, MilliCpu},
     v1,
@@ -91,10 +92,10 @@ pub(crate) fn variables(env: &BTreeMap<String, String>) -> Vec<v1::EnvVar> {
     env.iter().map(variable).collect()
 }
 
-/// Returns the limits of the first container, in millicores and MiB.
+/// Returns the limits of the default container, in millicores and MiB.
 pub(super) fn limits(pod: &v1::Pod) -> (u64, u64) {
-    let container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
-    container.and_then(|first| first.resources.as_ref()?.limits.as_ref()).map_or((0, 0), amounts)
+    let limits = default_container(pod).and_then(|main| main.resources.as_ref()?.limits.as_ref());
+    limits.map_or((0, 0), amounts)
 }
 
 fn amounts(list: &v1::ResourceList) -> (u64, u64) {

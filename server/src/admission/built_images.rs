@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{
-    builds::{BUILT_IMAGES_ANNOTATION, STEP_ANNOTATION},
+    annotations::MUTATED_BY,
+    builds::{BUILD_LABEL, BUILT_IMAGES_ANNOTATION, STEP_ANNOTATION},
     intent::SandboxClass,
     references, snapshots,
     v1::{Container, Pod, PodSpec},
@@ -26,8 +27,15 @@ impl AdmissionContext<'_> {
         let has_others =
             |spec: &PodSpec| containers(spec).count() + spec.ephemeral_containers.len() > 1;
         if annotation(pod, STEP_ANNOTATION).is_some() && pod.spec.as_ref().is_some_and(has_others) {
-            let hint = "debug it with exec, and exclude it from sidecar injection";
-            report.add("spec", "a build step has only one container", hint);
+            let problem = "a build step has only one container";
+            match annotation(pod, MUTATED_BY).filter(|_| old.is_none()) {
+                Some(webhooks) => report.add(
+                    "spec",
+                    format!("{problem}, but a webhook has added another ({webhooks})"),
+                    format!("exclude the label {BUILD_LABEL} in the webhook's objectSelector"),
+                ),
+                None => report.add("spec", problem, "debug it with exec"),
+            }
         }
         match old {
             Some(old) => keep_images(old, pod),

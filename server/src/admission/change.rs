@@ -21,6 +21,7 @@ use super::{
     metadata, node_restriction, owners,
     phases::{PendingAction, PendingOperation},
     policies::PolicyRequest,
+    webhooks,
 };
 
 /// A create or an update between two phases.
@@ -93,12 +94,18 @@ impl AdmissionContext<'_> {
         };
         defaults::fill(&mut object);
         Limits::for_key(self.view, key).fill_changed(old, &mut object);
+        // kubectl expects what Kubernetes does, which sets no default container.
+        let main =
+            webhooks::first_container(&object).filter(|_| request.is_create && !is_from_kubernetes);
         self.apply_mutating_policies(verb, key, &mut object, stored, &mut report)?;
         let is_mutable = !(request.is_create && self.continues_processes(&object));
         if is_mutable && self.apply_mutating_webhooks(verb, key, &mut object, old)? {
             self.check_supported_fields(&mut object)?;
             Limits::for_key(self.view, key).fill_changed(old, &mut object);
             metadata::recheck(&object, &mut report);
+        }
+        if let Some(main) = main {
+            webhooks::keep_default_container(&mut object, main);
         }
 
         let operation = self.base_operation(key, stored, preconditions);

@@ -51,6 +51,7 @@ impl ExecUser<'_> {
                 sealer,
                 ingress: None,
                 webhooks: None,
+                is_fork: false,
             },
             dry_run: true,
             notes: &RefCell::default(),

@@ -1,6 +1,5 @@
-//! Validates owner references. The owner must be in the object's namespace or cluster-scoped;
-//! otherwise the garbage collector would treat it as deleted and delete the object. Changing an
-//! object's owners can therefore delete it.
+//! Validates owner references. The garbage collector deletes an object whose owners are all gone, so
+//! changing an object's owners can delete it.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +8,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Object, OwnerReference},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft::{ApplyVersion, state::rbac::Attributes};
 
 use super::{AdmissionContext, Refusal, built_in, checks::Report};
 
@@ -27,6 +26,8 @@ pub(super) fn check(
     if stored.is_some() {
         check_owner_change(context, &key, before, &metadata.owner_references)?;
     }
+    // As in Kubernetes, references to deleted owners are accepted, but only beside a live one.
+    let has_live_owner = metadata.owner_references.iter().any(|owner| exists(context, &key, owner));
     for (index, owner) in
         metadata.owner_references.iter().enumerate().filter(|(_, owner)| !before.contains(owner))
     {
@@ -40,15 +41,15 @@ pub(super) fn check(
             continue;
         };
         let Some(owner_key) = owner_key_of(&key, kind, owner) else {
-            let problem =
-                format!("a {} is cluster-scoped and cannot have a namespaced owner", key.kind);
-            report.add(format!("{field}.kind"), problem, "use a cluster-scoped owner");
+            // The collector ignores such a reference. That of an older server would delete the object.
+            if context.view.apply_version() < ApplyVersion::WITH_STORAGE_LEDGER {
+                let feature = "a namespaced owner of a cluster-scoped object".to_owned();
+                return Err(Refusal::NotYetSupported { feature });
+            }
             continue;
         };
         let was_owner = before.iter().any(|other| other.uid == owner.uid);
-        let owner_record =
-            context.view.get(&owner_key).filter(|record| record.metadata().uid == owner.uid);
-        if owner_record.is_none() && !was_owner {
+        if !has_live_owner && !was_owner {
             let problem = format!("{owner_key} with this uid does not exist");
             report.add(
                 format!("{field}.uid"),
@@ -68,6 +69,13 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+fn exists(context: &AdmissionContext<'_>, dependent: &Key, owner: &OwnerReference) -> bool {
+    let kind = context.view.catalog().owner_kind(&owner.kind);
+    let key = kind.and_then(|kind| owner_key_of(dependent, kind, owner));
+    let record = key.and_then(|key| context.view.get(&key));
+    record.is_some_and(|record| record.metadata().uid == owner.uid)
 }
 
 /// Rejects a change of owners unless the caller may delete the object. Removing all owners is

@@ -88,6 +88,10 @@ fn keep_allocations(stored: &ServiceSpec, spec: &mut ServiceSpec) {
     if spec.cluster_ip.is_empty() && has_address(spec) {
         spec.cluster_ip.clone_from(&stored.cluster_ip);
     }
+    // Release the address if the type no longer needs it, even if the spec still lists it.
+    if spec.r#type == "ExternalName" && spec.cluster_ip == stored.cluster_ip {
+        spec.cluster_ip.clear();
+    }
     let serves_on_nodes = has_node_ports(spec);
     for port in &mut spec.ports {
         let is_same = |old: &&ServicePort| (&old.protocol, old.port) == (&port.protocol, port.port);

@@ -17,15 +17,25 @@ use crate::{
 const CONTROLLER: &str = "lifetimes";
 /// The controller that creates the successors of moves, and of hibernations into the bucket.
 const MOVES_CONTROLLER: &str = "moves";
+/// The controller that creates the successors of pods that are recovered after a restore of the cluster.
+const RECOVERY_CONTROLLER: &str = "recovery";
 
 impl AdmissionContext<'_> {
-    /// Whether the leader creates this pod to continue an admitted one from saved state. With another
+    /// Whether every pod that the caller creates is derived from an admitted one.
+    pub(super) fn creates_successor(&self) -> bool {
+        [CONTROLLER, MOVES_CONTROLLER, RECOVERY_CONTROLLER]
+            .iter()
+            .any(|name| self.identity.is_controller(name))
+    }
+
+    /// Whether a server creates this pod to continue an admitted one from saved state. With another
     /// container or mount, no node could restore that.
     pub(super) fn continues_processes(&self, object: &Object) -> bool {
         let Some(pod) = Pod::from_object(object) else { return false };
         let get = |key: &_| self.view.get(key).map(|record| &*record.object);
+        let is_copy = self.inputs.is_fork || self.identity.is_controller(CONTROLLER);
         self.identity.is_controller(MOVES_CONTROLLER)
-            || (self.identity.is_controller(CONTROLLER) && derived_pod::restores_memory(pod, get))
+            || (is_copy && derived_pod::restores_memory(pod, get))
     }
 
     /// Fails if the update requests a successor that admission refuses.

@@ -389,5 +389,6 @@ fn leader_inputs() -> LeaderInputs<'static> {
         policies,
         ingress: None,
         webhooks: None,
+        is_fork: false,
     }
 }

@@ -5,8 +5,9 @@ use boss_proto::{
     labels,
     limits::NAME_LEN_MAX,
     object::Resource,
-    released, size,
-    v1::{Object, ResourceQuota, Secret, object::Body, txn_operation::Operation},
+    percent::Count,
+    references, released, size,
+    v1::{DaemonSet, Object, ResourceQuota, Secret, object::Body, txn_operation::Operation},
 };
 use boss_raft::{ApplyVersion, state::quota::QuotaResource};
 
@@ -49,7 +50,11 @@ impl AdmissionContext<'_> {
         if version >= ApplyVersion::WITH_ALL_FIELDS {
             return Ok(());
         }
-        reject_if_any(&released::newer_words(object, version.number()))
+        let mut newer = released::newer_words(object, version.number());
+        if version < ApplyVersion::WITH_STORAGE_LEDGER {
+            newer.extend(comparison(object).into_iter().chain(daemon_set_surge(object)));
+        }
+        reject_if_any(&newer)
     }
 
     /// Rejects annotations and Secrets above the size limits of older servers, which as leaders
@@ -137,6 +142,22 @@ fn reject_if_any(newer: &[String]) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::NotYetSupported { feature: newer[..newer.len().min(LISTED_MAX)].join(", ") })
+}
+
+/// Finds an operator of a node affinity that matches no node on older servers.
+fn comparison(object: &Object) -> Option<String> {
+    let affinity = references::spec_of(object)?.affinity.as_ref()?;
+    let preferred = affinity.preferred.iter().flat_map(|term| &term.preference);
+    let mut requirements =
+        affinity.required.iter().chain(preferred).flat_map(|term| &term.match_expressions);
+    let found = requirements.find(|requirement| matches!(&*requirement.operator, "Gt" | "Lt"))?;
+    Some(format!("the operator {}", found.operator))
+}
+
+fn daemon_set_surge(object: &Object) -> Option<String> {
+    let strategy = DaemonSet::from_object(object)?.spec.as_ref()?.update_strategy.as_ref()?;
+    let surge: Count = strategy.rolling_update.as_ref()?.max_surge.parse().ok()?;
+    (!surge.is_zero()).then(|| "maxSurge of a DaemonSet".to_owned())
 }
 
 /// Returns the quota keys that older servers would store but not enforce.

@@ -4,6 +4,7 @@
 
 mod calls;
 mod matching;
+mod once;
 mod response;
 mod review;
 mod versions;
@@ -17,6 +18,7 @@ use boss_raft::state::View;
 use serde_json::{Value, json};
 
 pub use self::calls::Calls;
+pub(super) use self::once::{first_container, keep_default_container};
 pub(crate) use self::{
     calls::{Call, Conditions, Response, VARIABLES, try_all},
     matching::{Operation, any_rule_matches, are_configured, pod_mutators},
@@ -43,11 +45,18 @@ impl AdmissionContext<'_> {
         object: &mut Object,
         old: Option<&Object>,
     ) -> Result<bool, Refusal> {
+        let is_derived = self.inputs.is_fork || self.creates_successor();
+        let source = if verb == Verb::Create && is_derived { Some(&*object) } else { old };
+        let mut mutators = source.map(once::recorded).unwrap_or_default();
+        once::record(object, &mutators);
         let Some(mut review) = self.review_change(verb, key, old) else { return Ok(false) };
+        if verb == Verb::Create {
+            review.matches.retain(|found| !mutators.contains(&found.id()));
+        }
         self.check_size(object, self.view.get(key).map(|stored| &**stored))?;
         let submitted = as_stored(self.view, verb, object, old);
         review.object = Some(submitted.clone());
-        review.mutate()?;
+        let changed_by = review.mutate()?;
         let mutated = review.object.take().filter(|mutated| *mutated != submitted);
         self.record_webhooks(review);
         let Some(mut mutated) = mutated else { return Ok(false) };
@@ -56,6 +65,10 @@ impl AdmissionContext<'_> {
         } else {
             copy_registry_fields(self.view, object, &mut mutated);
             *object = mutated;
+            if verb == Verb::Create {
+                mutators.extend(changed_by);
+            }
+            once::record(object, &mutators);
         }
         Ok(true)
     }

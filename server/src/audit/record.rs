@@ -6,11 +6,14 @@ use std::{
 };
 
 use boss_proto::{
+    hibernation,
     key::Key,
     kind::Kind,
     manifest,
+    object::Resource,
     raft::v1::{Caller, Command, Operation, Txn, operation::Action},
-    v1::{Object, ObjectKey},
+    snapshots,
+    v1::{Object, ObjectKey, Pod},
 };
 use boss_raft::{
     LoggedCommand,
@@ -20,6 +23,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Level, lines::Lines, refusals::CallerRejections};
+use crate::controllers::workloads::lifetimes::rollback::ROLLBACK;
 
 /// The estimated memory of an operation beyond its encoded size.
 const OPERATION_OVERHEAD_BYTES: usize = 1_536;
@@ -203,6 +207,7 @@ impl Entry {
         WriteDetails {
             verb,
             object,
+            pod_state: requested_pod_state(operation),
             allowed_by: admitted.map_or(default_grant, |admitted| &admitted.allowed_by),
             policies: policies(operation),
             result: &result.result,
@@ -259,6 +264,8 @@ struct WriteHeader {
 struct WriteDetails<'a> {
     verb: &'static str,
     object: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pod_state: &'a str,
     allowed_by: &'a str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     policies: Vec<Policy<'a>>,
@@ -289,6 +296,20 @@ struct Policy<'a> {
     policy: &'a str,
     result: &'a str,
     message: &'a str,
+}
+
+/// Tells the updates of a pod apart by what the updated pod asks for; empty for other writes.
+fn requested_pod_state(operation: &Operation) -> &str {
+    let Some(Action::Update(update)) = &operation.action else { return "" };
+    let Some(pod) = update.object.as_ref().and_then(Pod::from_object) else { return "" };
+    let Some(spec) = &pod.spec else { return "" };
+    let has_annotation = |key| hibernation::annotation(pod, key).is_some();
+    match spec.recovery.as_ref().is_some_and(|recovery| recovery.reset) {
+        true if snapshots::is_restoring(pod) || has_annotation(ROLLBACK) => "Restored",
+        true => "Reset",
+        false if has_annotation(hibernation::MOVE_REQUEST) => "Moved",
+        false => &spec.run_state,
+    }
 }
 
 /// Returns the policy results of an operation.

@@ -164,6 +164,7 @@ impl Admission {
             sealer: &self.sealer,
             ingress: None,
             webhooks: None,
+            is_fork: false,
         };
         match (admit(view, inputs), &self.webhooks) {
             (Err(Refusal::WebhookPending { .. }), Some(webhooks)) => {

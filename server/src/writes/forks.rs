@@ -100,7 +100,7 @@ impl Writes {
             let mut admissions = Vec::new();
             for name in names {
                 let admit = move |view: &View, inputs: LeaderInputs<'_>| {
-                    let inputs = LeaderInputs { now_ms, ..inputs };
+                    let inputs = LeaderInputs { now_ms, is_fork: true, ..inputs };
                     admission::admit(
                         view,
                         identity,

@@ -74,9 +74,8 @@ pub(crate) fn run(args: &Explore) -> Result<bool, String> {
         match &outcome.fault {
             None => println!("{name}: good, {} steps", outcome.steps.len()),
             Some(fault) => {
-                let status = if fault.known_as().is_some() { "known" } else { "BAD" };
                 println!(
-                    "{name}: {status} at step {}, {:?}: {fault}",
+                    "{name}: BAD at step {}, {:?}: {fault}",
                     outcome.steps.len(),
                     outcome.steps.last()
                 );
@@ -103,16 +102,11 @@ pub(crate) fn run(args: &Explore) -> Result<bool, String> {
         "{tried} of {all} pairs of operations were tried; {} lists the others",
         untried.display()
     );
-    let mut are_known = true;
+    let is_clean = failures.is_empty();
     for (outcome, report) in failures {
-        if let Some(description) = outcome.fault.as_ref().and_then(explore::Fault::known_as) {
-            println!("\nknown: {description} ({})", report.display());
-            continue;
-        }
-        are_known = false;
         let shrunk =
             explore::shrink(outcome, args.shrink, &report).map_err(|error| error.to_string())?;
         println!("\n{}# logs: {}", shrunk.script(), report.display());
     }
-    Ok(are_known)
+    Ok(is_clean)
 }

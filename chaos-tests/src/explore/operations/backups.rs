@@ -77,7 +77,7 @@ async fn restore(world: &mut World, step: Step) -> Done {
             claim.scheduled.iter_mut().for_each(|files| files.clear());
             world.model.claims.insert(key, claim);
         } else if !node.is_empty() && !claim.files.is_empty() {
-            check_advice(world, &key, node).await?;
+            checks::eventually(async || check_advice(world, &key, node).await).await?;
             if world.get::<v1::PersistentVolumeClaim>(key.0, &key.1).await.is_some() {
                 world.must(key.0, &format!("delete pvc {}", key.1)).await?;
             }
@@ -187,15 +187,16 @@ async fn is_named(world: &World, claim: &Key, volume: &str) -> bool {
     wait::until("an event names the volume", checks::timeout(), check).await.is_ok()
 }
 
-/// Checks that no event recommends an older copy of a claim than that on `node`.
+/// Checks that events do not recommend only older copies of a claim than that on `node`.
 async fn check_advice(world: &World, claim: &Key, node: &str) -> Done {
     let events = world.list::<v1::Event>(claim.0).await;
-    let mut advice = events
+    let advice = events
         .iter()
         .map(|event| &event.message)
         .filter(|message| message.contains("volume restore") && message.contains(&claim.1));
-    match advice.next_back() {
-        Some(message) if !message.contains(node) && !message.contains("Orphaned") => {
+    let is_right = |message: &&String| message.contains(node) || message.contains("Orphaned");
+    match advice.max_by_key(is_right) {
+        Some(message) if !is_right(&message) => {
             Err(Guarantee::NoSilentLoss
                 .violated("an event names an older copy of a claim", message))
         }

@@ -3,7 +3,7 @@
 use super::{Done, Operation};
 use crate::explore::{
     fault::Fault,
-    model::{Contents, Files, Model, Origin, Sandbox, State, tenant},
+    model::{Contents, Files, Model, Origin, Sandbox, State, TMPFS, tenant},
     step::Step,
     world::World,
 };
@@ -60,12 +60,16 @@ async fn stop(world: &mut World, step: Step) -> Done {
     // A microVM that is killed loses its last writes.
     let verb =
         if world.model.sandboxes[&step.slot].is_microvm { "stop -t 60" } else { "stop -t 0" };
+    let was_hibernated = world.model.is_in(step.slot, &[State::Hibernated]);
     if change(world, step, [verb, verb], State::Stopped).await? {
-        world
-            .model
-            .sandboxes
-            .entry(step.slot)
-            .and_modify(|sandbox| sandbox.contents.programs = None);
+        world.model.sandboxes.entry(step.slot).and_modify(|sandbox| {
+            sandbox.contents.programs = None;
+            // The files in memory may be only in the checkpoint, which a stop discards.
+            if was_hibernated && sandbox.has_tmpfs {
+                sandbox.contents.files.retain(|path, _| !path.starts_with(TMPFS));
+                sandbox.contents.is_partial = true;
+            }
+        });
     }
     Ok(())
 }

@@ -94,3 +94,16 @@ fn a_pod_whose_snapshot_was_replaced_stays_on_its_node() {
          hibernate:1:27582,move:1:15474,wake:1:57329",
     );
 }
+
+#[test]
+fn a_webhook_changes_a_pod_once_however_often_it_is_forked_and_restored() {
+    replay(
+        "webhook-once",
+        "add-webhook:0:0,create:0:4535,snapshot:0:0,restore:0:0,reset:0:0,fork:0:33044,audit:0:0",
+    );
+}
+
+#[test]
+fn a_new_injector_does_not_change_a_fork_with_memory() {
+    replay("injector-and-fork", "build:0:57257,add-webhook:0:54549,fork-with-memory:0:29689");
+}

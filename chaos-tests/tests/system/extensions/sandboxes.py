@@ -82,6 +82,14 @@ class Webhooks(Case):
         self.assertEqual([spec["containers"][0].pop("workingDir") for spec in mutated], ["/tmp"] * 2)
         self.assertEqual(mutated, expected)
 
+    def test_run_and_exec_follow_their_container_behind_an_injected_one(self) -> None:
+        sidecar = pod_spec()["containers"][0] | {"name": "proxy"}
+        self.install("mutating", self.webhook(lambda _: add("/spec/containers/0", sidecar), "pods", "CREATE"))
+        self.assertEqual(self.cli("bossctl", f"run --rm --stop-timeout 0 {IMAGE} echo hello"), "hello")
+        self.assertIn("missing", self.cli("bossctl", f"run --rm --stop-timeout 0 {IMAGE} missing", fails=True))
+        pod = self.cli("bossctl", f"run -d --stop-timeout 0 -e WHO=main {IMAGE} sleep 600")
+        self.assertEqual(self.cli("bossctl", f"exec {pod} -- printenv WHO"), "main")
+
     def test_claims_forks_resets_and_commands_are_reviewed(self) -> None:
         value = ["first"]
         self.install("mutating", self.webhook(lambda _: inject(value[0]), "pods", "CREATE"))
@@ -93,10 +101,14 @@ class Webhooks(Case):
             pod = self.cli("bossctl", "run -d --pool p")
             self.assertEqual(self.cli("bossctl", f"exec {pod} -- printenv INJECTED"), answer)
             self.assertEqual(call("GET", f"{self.core}/pods/{pod}")["metadata"]["annotations"]["boss.dev/claim"], start)
+        # A webhook does not see the copies of a pod that it has changed, but one that is added later does.
         value[0] = "third"
+        self.install("mutating", self.webhook(lambda _: add("/spec/containers/0/workingDir", "/etc"), "pods", "CREATE"))
         forks = self.cli("bossctl", f"fork {pod} --count 2").split()
         self.cli("bossctl", f"reset {pod}")
-        self.assertEqual([self.cli("bossctl", f"exec {name} -- printenv INJECTED") for name in [pod, *forks]], ["third"] * 3)
+        for name in [pod, *forks]:
+            seen = [self.cli("bossctl", f"exec {name} -- {command}") for command in ["printenv INJECTED", "pwd"]]
+            self.assertEqual(seen, ["second", "/etc"])
 
         self.install("validating", self.webhook(deny, "pods pods/exec", "CREATE CONNECT"))
         for line in ["run -d --pool p", f"fork {pod}", f"run -d {IMAGE}", f"cp {__file__} {pod}:/tmp/a", f"exec {pod} -- id"]:

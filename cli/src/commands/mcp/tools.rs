@@ -8,7 +8,10 @@ use boss_client::{
     Sandbox,
     sandbox::{Command, CommandEvent, CommandOptions, CommandStream},
 };
-use boss_proto::v1::{self, command::State};
+use boss_proto::{
+    containers::default_container,
+    v1::{self, command::State},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -185,9 +188,9 @@ pub(super) async fn call(
         Tool::ListSandboxes {} => {
             let described = sandboxes.list().await?.into_iter().map(|pod| {
                 let name = name_of(&pod);
+                let image = default_container(&pod).map(|main| main.image.clone());
                 let metadata = pod.metadata.unwrap_or_default();
                 let status = pod.status.unwrap_or_default();
-                let image = pod.spec.and_then(|spec| Some(spec.containers.first()?.image.clone()));
                 let is_kept = metadata.owner_references.is_empty();
                 json!({ "name": name, "image": image, "state": status.phase, "kept": is_kept })
             });

@@ -1,6 +1,9 @@
 //! The fields of a pod under Docker's names, for `ps --format` and `inspect --format`.
 
-use boss_proto::v1;
+use boss_proto::{
+    containers::{default_container, default_status},
+    v1,
+};
 use serde_json::{Value, json};
 
 use super::{State, metadata, row};
@@ -55,9 +58,8 @@ fn state(pod: &v1::Pod) -> &'static str {
 pub(crate) fn add_docker_fields(pod: &v1::Pod, value: &mut Value) {
     let metadata = metadata(pod);
     let status = pod.status.clone().unwrap_or_default();
-    let main = status.container_statuses.first().cloned().unwrap_or_default();
-    let container =
-        pod.spec.iter().flat_map(|spec| &spec.containers).next().cloned().unwrap_or_default();
+    let main = default_status(pod).cloned().unwrap_or_default();
+    let container = default_container(pod).cloned().unwrap_or_default();
     let is_running = main.state.iter().any(|state| state.running.is_some());
     let exit = main.state.iter().chain(&main.last_state).find_map(|state| state.terminated.clone());
     let exit = exit.filter(|_| !is_running).unwrap_or_default();

@@ -93,7 +93,12 @@ fn hide_own_metadata(object: &Object, metadata: &mut Value) {
     let (map, keys): (_, &[&str]) = if object.kind() == Some(Kind::Pod) {
         (
             "annotations",
-            &[annotations::RESOLVED_CLASS, annotations::PROVIDER, annotations::SCHEDULING_REASON],
+            &[
+                annotations::RESOLVED_CLASS,
+                annotations::PROVIDER,
+                annotations::SCHEDULING_REASON,
+                annotations::MUTATED_BY,
+            ],
         )
     } else if object.kind() == Some(Kind::Namespace) {
         ("labels", &[crate::preserved::VERSION_LABEL])
@@ -110,8 +115,23 @@ fn hide_own_metadata(object: &Object, metadata: &mut Value) {
 
 fn fill_pod(spec: &mut PodSpec) {
     fill_spec(spec);
+    let containers = spec.containers.iter_mut().chain(&mut spec.init_containers);
+    containers.flat_map(|container| &mut container.resources).for_each(fill_requests);
     spec.priority.get_or_insert(0);
     set_default(&mut spec.preemption_policy, "PreemptLowerPriority");
+}
+
+/// A limit also serves as a missing request. Kubernetes shows that in pods, but not in templates.
+fn fill_requests(resources: &mut v1::Resources) {
+    let Some(limits) = &resources.limits else { return };
+    let mut requests = resources.requests.clone().unwrap_or_default();
+    set_default(&mut requests.cpu, &limits.cpu);
+    set_default(&mut requests.memory, &limits.memory);
+    set_default(&mut requests.ephemeral_storage, &limits.ephemeral_storage);
+    set_default(&mut requests.gpu, &limits.gpu);
+    if requests != v1::ResourceList::default() {
+        resources.requests = Some(requests);
+    }
 }
 
 pub(super) fn fill_template(spec: &mut PodSpec) {

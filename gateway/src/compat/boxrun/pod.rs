@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use boss_client::sandbox::Failure;
 use boss_proto::{
+    containers::default_status,
     intent::{NetworkMode, PodPhase},
     v1,
 };
@@ -204,7 +205,7 @@ pub(super) fn created_at(pod: &v1::Pod) -> Option<Timestamp> {
 
 /// Returns when the box last started, and when it stopped if it has.
 pub(super) fn times(pod: &v1::Pod) -> (Option<Timestamp>, Option<Timestamp>) {
-    let container = pod.status.as_ref().and_then(|status| status.container_statuses.first());
+    let container = default_status(pod);
     let mut states =
         container.into_iter().flat_map(|found| [&found.state, &found.last_state]).flatten();
     let found = states.find_map(|state| match (&state.running, &state.terminated) {

@@ -45,7 +45,11 @@ fn term_matches_labels(term: &NodeSelectorTerm, labels: &Labels) -> bool {
 pub(super) fn requirement_matches(requirement: &LabelRequirement, labels: &Labels) -> bool {
     let value = labels.get(&requirement.key);
     let listed = value.is_some_and(|value| requirement.values.contains(value));
+    let number = |text: Option<&String>| text?.parse::<i64>().ok();
+    let operands = || number(value).zip(number(requirement.values.first()));
     match requirement.operator.as_str() {
+        "Gt" => operands().is_some_and(|(label, bound)| label > bound),
+        "Lt" => operands().is_some_and(|(label, bound)| label < bound),
         "In" => listed,
         "NotIn" => !listed,
         "Exists" => value.is_some(),

@@ -76,3 +76,13 @@ fn without_responses_only_webhook_configurations_can_be_written() {
     assert!(matches!(write(create_request(MAP)), Err(Refusal::WebhookPending { .. })));
     write(update_request(&configuration("Mutating"))).unwrap();
 }
+
+#[test]
+fn a_caller_cannot_skip_a_webhook_by_naming_it_in_the_pod() {
+    let pod = "kind: Pod
+metadata: {name: p, namespace: default, annotations: {boss.dev/mutated-by: 'all/a.example.com,other/b'}}
+spec: {sandboxClass: process, containers: [{command: [sleep, '1']}]}";
+    let patch = json!([{"op": "add", "path": "/metadata/labels", "value": {"k": "patched"}}]);
+    let admitted = format!("{:?}", admit_with(&create_request(pod), &patch).1.unwrap());
+    assert!(admitted.contains("patched") && !admitted.contains("other/b"), "{admitted}");
+}

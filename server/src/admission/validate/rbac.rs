@@ -220,13 +220,7 @@ fn check_subject(field: &str, subject: &Subject, scope: Scope, report: &mut Repo
         report.add(format!("{field}.name"), "is empty", "");
     }
     match subject.kind.as_str() {
-        "User" | "Group" if !subject.namespace.is_empty() => {
-            report.add(
-                format!("{field}.namespace"),
-                format!("is set, but a {} is not namespaced", subject.kind),
-                "",
-            );
-        }
+        // Their namespace is ignored, as in Kubernetes. Terraform always sets one.
         "User" | "Group" => {}
         "ServiceAccount" if subject.namespace.is_empty() && scope == Scope::Cluster => {
             report.add(

@@ -66,16 +66,14 @@ pub(crate) fn check_daemon_set(spec: Option<&DaemonSetSpec>, report: &mut Report
         ("RollingUpdate", rolling_update) => {
             let field = "spec.updateStrategy.rollingUpdate";
             check_rolling_update(field, rolling_update.as_ref(), report);
-            let surge = rolling_update
-                .as_ref()
-                .map(|rolling_update| rolling_update.max_surge.parse::<Count>());
-            if let Some(Ok(surge)) = surge
-                && !surge.is_zero()
-            {
+            let is_set = |count: &str| count.parse().is_ok_and(|count: Count| !count.is_zero());
+            let has_both =
+                |steps: &RollingUpdate| is_set(&steps.max_surge) && is_set(&steps.max_unavailable);
+            if rolling_update.as_ref().is_some_and(has_both) {
                 report.add(
                     format!("{field}.maxSurge"),
-                    "is not 0, but a node never has two pods of the set",
-                    "remove the field and use maxUnavailable",
+                    "is not 0, and neither is maxUnavailable",
+                    "set one of them to 0",
                 );
             }
         }

@@ -54,6 +54,13 @@ pub(super) struct Match<'v> {
     pub(super) versions: Vec<Version>,
 }
 
+impl Match<'_> {
+    /// Identifies the webhook among those of its kind.
+    pub(super) fn id(&self) -> String {
+        format!("{}/{}", self.configuration.name, self.webhook.name)
+    }
+}
+
 /// Whether the cluster has any admission webhook.
 pub(crate) fn are_configured(view: &View) -> bool {
     configurations(view).next().is_some()

@@ -78,26 +78,26 @@ impl<'a> Review<'a> {
     }
 
     /// Calls the mutating webhooks in order, and then once more those that ask to see later
-    /// changes.
-    pub(super) fn mutate(&mut self) -> Result<(), Refusal> {
+    /// changes. Returns the IDs of those that have changed the object.
+    pub(super) fn mutate(&mut self) -> Result<Vec<String>, Refusal> {
         let matches = self.matches_of(MUTATING);
-        let mut changes = 0;
+        let mut changes = Vec::new();
         let mut to_reinvoke = Vec::new();
         for found in &matches {
             let Some(response) = self.call(found)? else { continue };
-            changes += usize::from(self.apply_patch(found, response)?);
+            changes.extend(self.apply_patch(found, response)?.then(|| found.id()));
             if found.webhook.reinvocation_policy == "IfNeeded" {
-                to_reinvoke.push((found, changes));
+                to_reinvoke.push((found, changes.len()));
             }
         }
         for (found, seen_changes) in to_reinvoke {
-            if seen_changes < changes
+            if seen_changes < changes.len()
                 && let Some(response) = self.call(found)?
             {
-                changes += usize::from(self.apply_patch(found, response)?);
+                changes.extend(self.apply_patch(found, response)?.then(|| found.id()));
             }
         }
-        Ok(())
+        Ok(changes)
     }
 
     /// Calls the validating webhooks in parallel.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use boss_base::bugs::{self, Bug};
 use boss_proto::{
+    annotations::MUTATED_BY,
     ids::Revision,
     key::Key,
     kind::Kind,
@@ -295,7 +296,9 @@ fn template(source: &Pod, request: &ForkRequest) -> Pod {
     let mut pod = derived_pod::derive(source, Derivation::Fork);
     let metadata = pod.metadata.get_or_insert_default();
     metadata.labels.extend(request.labels.clone());
-    metadata.annotations.extend(request.annotations.clone());
+    // Admission trusts a fork's list of webhooks.
+    let added = request.annotations.iter().filter(|(key, _)| *key != MUTATED_BY);
+    metadata.annotations.extend(added.map(|(key, value)| (key.clone(), value.clone())));
     metadata.owner_references.clone_from(&request.owner_references);
     let spec = pod.spec.get_or_insert_default();
     spec.expiry = request.expiry.clone().or(spec.expiry.take());

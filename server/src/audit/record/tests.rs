@@ -186,3 +186,21 @@ fn a_submitted_object_is_named_like_its_key() {
         assert_eq!(object_name_of(&object), key_name(&object.key().unwrap()));
     }
 }
+
+#[test]
+fn the_updates_of_a_pod_are_told_apart() {
+    for (annotations, spec, expected) in [
+        ("", "runState: Hibernated", "Hibernated"),
+        ("", "runState: Stopped", "Stopped"),
+        ("boss.dev/move: id/", "runState: Running", "Moved"),
+        ("", "recovery: {reset: true}", "Reset"),
+        ("boss.dev/rollback: uid/s", "recovery: {reset: true}", "Restored"),
+    ] {
+        let text = format!(
+            "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: p, annotations: {{{annotations}}}}}\nspec: {{{spec}}}"
+        );
+        let update = Update { object: manifest::from_yaml(&text).unwrap().pop() };
+        let operation = Operation { action: Some(Action::Update(update)), ..Operation::default() };
+        assert_eq!(requested_pod_state(&operation), expected);
+    }
+}

@@ -256,6 +256,10 @@ fn owner_state_by_name(
 ) -> OwnerState {
     // A newer version may know this kind, so delete nothing because of it.
     let Some(kind) = kind else { return OwnerState::Live };
+    // The reference does not say in which namespace the owner is.
+    if kind.is_namespaced() && !dependent.kind.is_namespaced() {
+        return OwnerState::Live;
+    }
     let key = if kind.is_namespaced() {
         Key::new(kind, &*dependent.namespace, name)
     } else {

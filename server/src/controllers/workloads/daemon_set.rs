@@ -1,7 +1,10 @@
 //! Keeps one pod of a template on each eligible node. Eligibility ignores the other pods on the
 //! node: a pod that does not fit stays pending. Pure.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use boss_proto::{
     intent::TaintEffect,
@@ -70,10 +73,14 @@ impl Workload for DaemonSets {
             let revisions = Revisions::sync(input, template, &hash, &mut plan);
             revisions.prune(spec.revision_history_limit, &used, &mut plan);
         }
+        let surge = max_surge(spec, &node_states);
         node_states.iter().for_each(|(node, state)| {
-            reconcile_node(input, template, &hash, node, state, &mut plan)
+            reconcile_node(input, template, &hash, (node, state), surge > 0, &mut plan)
         });
-        if spec.update_strategy.as_ref().is_none_or(|strategy| strategy.r#type != "OnDelete") {
+        if surge > 0 {
+            surge_new_pods(input, spec, &hash, &node_states, surge, &mut plan);
+        } else if spec.update_strategy.as_ref().is_none_or(|strategy| strategy.r#type != "OnDelete")
+        {
             replace_old_pods(input, spec, &hash, &node_states, &mut plan);
         }
         let status = status_of(input, set, spec, &hash, &node_states, &mut plan);
@@ -183,13 +190,14 @@ fn node_of(record: &Record) -> String {
     record.bound_to().map(|node| node.to_string()).or_else(selected).unwrap_or_default()
 }
 
-/// Ensures one pod on an eligible node, and none on others.
+/// Ensures one pod on an eligible node, and none on others. With a surge, a node may have a pod of
+/// the current template beside an old one.
 fn reconcile_node(
     input: PlanInput<'_>,
     template: &PodTemplateSpec,
     hash: &str,
-    node: &str,
-    state: &NodeState<'_>,
+    (node, state): (&str, &NodeState<'_>),
+    has_surge: bool,
     plan: &mut Plan,
 ) {
     let mut active: Vec<_> =
@@ -198,8 +206,12 @@ fn reconcile_node(
     let terminated =
         state.pods.iter().copied().filter(|record| !record.is_terminating() && !is_active(record));
     let terminated: Vec<_> = terminated.collect();
-    let surplus = usize::from(state.may_stay).min(active.len());
-    active[surplus..].iter().for_each(|record| plan.delete(record));
+    let mut kept = BTreeSet::new();
+    for record in active {
+        if !state.may_stay || !kept.insert(has_surge && is_current(record, hash)) {
+            plan.delete(record);
+        }
+    }
     if !state.should_run {
         return terminated.iter().for_each(|record| plan.delete(record));
     }
@@ -308,6 +320,49 @@ fn replace_old_pods(
         .into_iter()
         .chain(available.into_iter().take(budget))
         .for_each(|record| plan.delete(record));
+}
+
+/// Returns the number of nodes that may have two pods during a rolling update.
+fn max_surge(spec: &DaemonSetSpec, states: &BTreeMap<String, NodeState<'_>>) -> u32 {
+    let strategy = spec.update_strategy.as_ref().filter(|strategy| strategy.r#type != "OnDelete");
+    let count = strategy
+        .and_then(|strategy| strategy.rolling_update.as_ref()?.max_surge.parse::<Count>().ok());
+    let nodes = states.values().filter(|state| state.should_run).count();
+    count.map_or(0, |count| count.of_rounded_up(u32::try_from(nodes).unwrap_or(u32::MAX)))
+}
+
+/// Starts new pods beside those of earlier templates, and deletes an old pod once its replacement is
+/// available. An unavailable one is deleted immediately.
+fn surge_new_pods(
+    input: PlanInput<'_>,
+    spec: &DaemonSetSpec,
+    hash: &str,
+    states: &BTreeMap<String, NodeState<'_>>,
+    mut budget: u32,
+    plan: &mut Plan,
+) {
+    let Some(template) = &spec.template else { return };
+    let replaces_after = pods::rollout_min_ready_seconds(template, spec.min_ready_seconds);
+    let mut outdated_nodes = Vec::new();
+    for (node, state) in states.iter().filter(|(_, state)| state.should_run) {
+        let is_old = |record: &&&Arc<Record>| is_active(record) && !is_current(record, hash);
+        let Some(old) = state.pods.iter().find(is_old) else { continue };
+        let new: Vec<_> = state.pods.iter().filter(|record| is_current(record, hash)).collect();
+        let is_replaced =
+            new.iter().any(|new| is_available_after(input, replaces_after, new, plan));
+        if is_replaced || !is_available(input, spec, old) {
+            plan.delete(old);
+        } else if new.is_empty() && state.pods.len() == 1 {
+            outdated_nodes.push(node);
+        } else {
+            budget = budget.saturating_sub(1);
+        }
+    }
+    if input.may_create() {
+        for node in outdated_nodes.into_iter().take(budget as usize) {
+            plan.create(pod_for(input, template, hash, node));
+        }
+    }
 }
 
 fn status_of(

@@ -3,6 +3,7 @@
 //! An infra component is a named TCP port of a container, and is ready when that container is.
 
 use boss_proto::{
+    containers::default_container,
     intent::PodPhase,
     lifetime::{self, RECOVERY_SECONDS_DEFAULT, RecoveryPolicy, Suspension},
     v1,
@@ -83,7 +84,7 @@ fn runtime_state(pod: &v1::Pod) -> &'static str {
 
 /// The containers of components keep a pod running after its first container has exited.
 fn user_process_state(pod: &v1::Pod) -> &'static str {
-    let exit = pod.spec.as_ref().and_then(|spec| termination(pod, spec.containers.first()?));
+    let exit = default_container(pod).and_then(|main| termination(pod, main));
     match (runtime_state(pod), exit.map(|exit| exit.exit_code)) {
         (READY, Some(0)) => "Stopped",
         (READY, Some(_)) => "Failed",

@@ -177,11 +177,18 @@ fn check_term(field: &str, term: &NodeSelectorTerm, report: &mut Report) {
         let takes_values = match requirement.operator.as_str() {
             "In" | "NotIn" => true,
             "Exists" | "DoesNotExist" => false,
+            "Gt" | "Lt" => {
+                if !matches!(&*requirement.values, [value] if value.parse::<i64>().is_ok()) {
+                    let problem = format!("must be one integer with {}", requirement.operator);
+                    report.add(field("values"), problem, "");
+                }
+                continue;
+            }
             other => {
                 report.add(
                     field("operator"),
                     format!("is {other:?}"),
-                    "use In, NotIn, Exists or DoesNotExist",
+                    "use In, NotIn, Exists, DoesNotExist, Gt or Lt",
                 );
                 continue;
             }

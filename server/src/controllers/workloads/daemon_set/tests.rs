@@ -183,3 +183,28 @@ fn a_cordoned_node_gets_its_pod_and_every_update() {
     world.settle();
     assert!(world.record::<Pod>(&first).is_terminating());
 }
+
+#[test]
+fn with_a_surge_one_node_at_a_time_has_two_pods_and_none_has_no_pod() {
+    let mut world = cluster();
+    world.run_pods();
+    world.settle();
+    world.edit::<DaemonSet>("logs", |set| {
+        let spec = set.spec.as_mut().unwrap();
+        let steps = spec.update_strategy.as_mut().unwrap().rolling_update.as_mut().unwrap();
+        (steps.max_surge, steps.max_unavailable) = ("1".into(), "0".into());
+        let template = spec.template.as_mut().unwrap();
+        template.spec.as_mut().unwrap().containers[0].command[1] = "2".into();
+    });
+    let (mut min_running, mut max_pods) = (usize::MAX, 0);
+    for _ in 0..10 {
+        world.settle();
+        min_running = min_running.min(world.pods(|phase| phase == "Running").len());
+        max_pods = max_pods.max(world.all::<Pod>().len());
+        world.run_pods();
+    }
+    let is_new = |pod: &Pod| pod.spec.as_ref().unwrap().containers[0].command[1] == "2";
+    assert!(world.all::<Pod>().iter().all(is_new));
+    assert_eq!((min_running, max_pods), (2, 3));
+    assert_eq!(selected_nodes(&world), ["n1", "n2"]);
+}
