@@ -28,7 +28,17 @@ fn run(scenarios: &'static [&'static str], image: Option<&'static str>) {
 
 #[test]
 fn ssh_runs_commands_copies_files_and_forwards_ports_with_the_callers_permissions() {
-    run(&["start_shell", "commands", "files", "ports", "permissions"], None);
+    run(
+        &[
+            "start_shell",
+            "commands",
+            "jobs_outlive_the_connection",
+            "files",
+            "ports",
+            "permissions",
+        ],
+        None,
+    );
 }
 
 mod long {

@@ -39,6 +39,9 @@ pub struct CreateSecret {
     /// Key whose value is read from standard input, without the trailing newline
     #[arg(long, value_name = "KEY")]
     pub from_stdin: Option<String>,
+    /// If the Secret exists, replace the values of these keys and keep its others
+    #[arg(long)]
+    pub replace: bool,
 }
 
 impl CreateSecret {

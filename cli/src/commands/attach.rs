@@ -185,6 +185,7 @@ impl Attachment {
         };
         terminal::print_bytes(&info.screen);
         if let Some(missing) = received
+            .or(self.from_start.then_some(0))
             .and_then(|received| info.offset.checked_sub(received))
             .filter(|missing| *missing > 0 && info.screen.is_empty())
         {

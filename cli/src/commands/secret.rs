@@ -75,10 +75,21 @@ async fn create(args: &args::CreateSecret, session: &Session) -> Result<Exit, Fa
     };
     let secret =
         Secret { metadata: Some(metadata), r#type: args.kind.clone(), data, ..Secret::default() };
-    let written =
-        terminal::with_spinner("writing", session.client.create(secret.into_object())).await;
-    written.map_err(|error| Failure::from_client("cannot create the secret", &error))?;
-    terminal::print(&format!("secrets/{} created\n", output::clean(&args.name)));
+    let patch = serde_json::json!({ "data": serde_json::json!(secret)["data"] });
+    let key = Key::new(Kind::Secret, &*session.namespace, &*args.name);
+    let write = async {
+        match session.client.create(secret.into_object()).await {
+            Err(boss_client::Error::AlreadyExists(_)) if args.replace => {
+                session.client.patch(&key, &patch, &PatchOptions::default()).await?;
+                Ok("configured")
+            }
+            created => created.map(|_| "created"),
+        }
+    };
+    let written = terminal::with_spinner("writing", Box::pin(write)).await;
+    let result =
+        written.map_err(|error| Failure::from_client("cannot create the secret", &error))?;
+    terminal::print(&format!("secrets/{} {result}\n", output::clean(&args.name)));
     Ok(Exit::Ok)
 }
 

@@ -15,6 +15,9 @@ echo "$name"
 for shell in "$shell" /bin/bash /bin/sh; do
 case $shell in */nologin|*/false) ;; *) [ -x "$shell" ] && echo "$shell" && break; esac
 done"#;
+/// The value of `SSH_CONNECTION`, by which nodes know to leave the session's jobs running. The
+/// connection has no addresses.
+const CONNECTION: &str = "127.0.0.1 0 127.0.0.1 22";
 const LOOKUP_BYTES_MAX: usize = 16 * 1024;
 
 /// An account in the sandbox. Fields are empty if they are unknown.
@@ -48,7 +51,7 @@ impl Account {
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| (name.to_owned(), value.clone()));
         Command {
-            env: env.collect(),
+            env: env.chain([("SSH_CONNECTION".to_owned(), CONNECTION.to_owned())]).collect(),
             user: self.user.clone(),
             working_dir: self.home.clone(),
             ..Command::new([if self.shell.is_empty() { "sh" } else { self.shell.as_str() }])

@@ -7,7 +7,7 @@ use boss_base::tasks::{OnExit, Tasks};
 use boss_client::Sandbox;
 use russh::{
     Channel, ChannelId, ChannelOpenFailure, Pty,
-    server::{Auth, ChannelOpenHandle, Handler, Msg, Session},
+    server::{Auth, ChannelOpenHandle, Handler, Msg, Session, VerifiedPublicKey},
 };
 use tokio::task::AbortHandle;
 
@@ -41,6 +41,19 @@ impl Handler for Connection {
     async fn auth_none(&mut self, user: &str) -> Result<Auth, Error> {
         self.account = Box::pin(Account::look_up(&self.sandbox, user)).await?;
         Ok(Auth::Accept)
+    }
+
+    // Some libraries never try the method `none`.
+    async fn auth_publickey(
+        &mut self,
+        user: &str,
+        _: VerifiedPublicKey<'_>,
+    ) -> Result<Auth, Error> {
+        self.auth_none(user).await
+    }
+
+    async fn auth_password(&mut self, user: &str, _: &str) -> Result<Auth, Error> {
+        self.auth_none(user).await
     }
 
     async fn channel_open_session(

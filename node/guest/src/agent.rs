@@ -177,6 +177,7 @@ impl Backend for Call {
         }
         let agent = &self.agent;
         let is_background = exec.background;
+        let is_ssh_session = crate::is_ssh_session(&exec.env);
         let id = exec.command_id.clone();
         let child = if exec.argv.is_empty() && !id.is_empty() {
             agent.handovers.take(&id).await
@@ -197,6 +198,10 @@ impl Backend for Call {
         }
         let exit = match end {
             AttachEnd::Exited(exit) => exit,
+            AttachEnd::HungUp if is_ssh_session && !self.host_replaced.is_cancelled() => {
+                child.signaller().send(nix::libc::SIGHUP, Target::Group);
+                Exit::Signal(nix::libc::SIGHUP)
+            }
             AttachEnd::HungUp if !self.host_replaced.is_cancelled() => {
                 return child.hang_up().await;
             }

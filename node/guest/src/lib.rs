@@ -34,3 +34,10 @@ pub const HOLD_NETWORK: &str = "hold-network";
 pub const SOCKET: &str = "guest.sock";
 /// The command of a sandbox that has no main program. The SDKs send the same words.
 pub const IDLE_COMMAND: [&str; 2] = ["sleep", "2147483647"];
+
+/// Whether a command with these variables is an SSH session. As under sshd, the jobs that ignore its
+/// hangup, or have left its process group, outlive its connection.
+#[must_use]
+pub fn is_ssh_session(env: &[String]) -> bool {
+    env.iter().any(|variable| variable.starts_with("SSH_CONNECTION="))
+}

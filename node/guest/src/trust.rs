@@ -12,7 +12,7 @@ const CERTIFICATE: &str = "/usr/local/share/ca-certificates/boss-credential-prox
 /// The equivalent directories of Red Hat's and SUSE's tools.
 const ANCHORS: [&str; 2] = ["/etc/pki/ca-trust/source/anchors", "/etc/pki/trust/anchors"];
 /// Debian's bundle, which is created in any image that lacks it.
-const BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+pub const BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 const OTHER_BUNDLES: [&str; 4] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -34,8 +34,14 @@ pub const VARIABLES: [(&str, &str); 8] = [
 ];
 
 /// Installs a PEM certificate in place of the one from an earlier start, and has sudo keep the
-/// given variables. Does nothing without a certificate. Call it before volumes are mounted.
-pub fn install(root_dir: &RootDir, certificate: &str, sudo_variables: &[String]) -> io::Result<()> {
+/// given variables. The system's bundle also gets the CAs in `image_bundles`. Does nothing without
+/// a certificate. Call it before volumes are mounted.
+pub fn install(
+    root_dir: &RootDir,
+    certificate: &str,
+    sudo_variables: &[String],
+    image_bundles: &[String],
+) -> io::Result<()> {
     if certificate.is_empty() {
         return Ok(());
     }
@@ -51,6 +57,11 @@ pub fn install(root_dir: &RootDir, certificate: &str, sudo_variables: &[String])
         let _ = add_to_bundle(root_dir, bundle, &previous, certificate);
         if !exists(&BUNDLE) {
             root_dir.link(Path::new(BUNDLE), Path::new(bundle))?;
+        }
+    }
+    for own in image_bundles.iter().filter_map(|path| root_dir.read(path).ok()) {
+        if !root_dir.read(BUNDLE).unwrap_or_default().contains(own.trim_end()) {
+            root_dir.add_line(BUNDLE, own.trim_end())?;
         }
     }
     let bundle = add_to_bundle(root_dir, BUNDLE, &previous, certificate)?;
@@ -94,9 +105,37 @@ mod tests {
             let root_dir = RootDir::new(File::open(root.path()).unwrap().into());
             root_dir.write(bundle, b"public").unwrap();
             for certificate in ["first\n", "second\n", "second\n"] {
-                install(&root_dir, certificate, &[]).unwrap();
+                install(&root_dir, certificate, &[], &[]).unwrap();
                 assert_eq!(root_dir.read(BUNDLE).unwrap(), format!("public\n{certificate}"));
             }
+        }
+    }
+
+    #[test]
+    fn the_bundle_gets_the_cas_that_the_image_names_once() {
+        let root = tempfile::tempdir().unwrap();
+        let root_dir = RootDir::new(File::open(root.path()).unwrap().into());
+        root_dir
+            .write(
+                "/opt/company.crt",
+                b"company
+",
+            )
+            .unwrap();
+        let named = ["/opt/company.crt", "/missing", BUNDLE].map(str::to_owned);
+        for certificate in [
+            "first
+", "second
+",
+        ] {
+            install(&root_dir, certificate, &[], &named).unwrap();
+            assert_eq!(
+                root_dir.read(BUNDLE).unwrap(),
+                format!(
+                    "company
+{certificate}"
+                )
+            );
         }
     }
 }

@@ -157,6 +157,9 @@ pub struct Container {
     pub trusted_ca: String,
     /// The variables of the credential proxy, which sudo must keep.
     pub sudo_variables: Vec<String>,
+    /// The CA files that the image names in variables which the credential proxy replaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_bundles: Vec<String>,
     /// The mounts that a virtual machine keeps in its own memory.
     pub tmpfs: Vec<Tmpfs>,
     /// Whether the pod requests the isolation level `hardwareVirtualized`.

@@ -6,6 +6,7 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd},
 };
 
+use boss_proto::prefix::Prefix;
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
     NetlinkMessage, NetlinkPayload,
@@ -328,6 +329,20 @@ pub(super) fn deliver_locally(link: u32, address: IpAddr, mark: u32, mask: u32) 
     [RouteNetlinkMessage::NewRoute(local), RouteNetlinkMessage::NewRule(rule)].map(|message| {
         Change { description: "route to the proxy", flags: NLM_F_CREATE | NLM_F_EXCL, message }
     })
+}
+
+/// Makes lookups of the pods' addresses skip the table of [`deliver_locally`]. With `src_valid_mark`,
+/// which VPNs set, the kernel would find a marked packet's source local, and drop it.
+pub(super) fn skip_table(pods: Prefix, table: u32) -> Change {
+    let mut throw = route(pods.first().into(), pods.bits(), 0);
+    throw.header.table = RouteHeader::RT_TABLE_UNSPEC;
+    throw.header.kind = RouteType::Throw;
+    throw.attributes = vec![
+        RouteAttribute::Table(table),
+        RouteAttribute::Destination(RouteAddress::Inet(pods.first())),
+    ];
+    let message = RouteNetlinkMessage::NewRoute(throw);
+    Change { description: "route to the proxy", flags: NLM_F_CREATE | NLM_F_EXCL, message }
 }
 
 fn route(address: IpAddr, bits: u8, link: u32) -> RouteMessage {

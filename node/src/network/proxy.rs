@@ -13,6 +13,7 @@ mod forward;
 mod inject;
 pub mod process;
 pub(super) mod rules;
+mod slots;
 mod tunnel;
 
 use std::{collections::BTreeSet, fs, io, net::Ipv4Addr, path::Path, time::Duration};
@@ -86,17 +87,20 @@ impl Networks {
 impl NetworkManager {
     /// Creates whatever is missing of the routing and the process.
     fn ensure_proxy(&self) -> io::Result<()> {
-        let Some(gateway) = self.lock().setup.as_ref().map(|setup| setup.range.gateway()) else {
+        let Some(range) = self.lock().setup.as_ref().map(|setup| setup.range) else {
             return Ok(());
         };
+        let gateway = range.gateway();
         let link = host::index_of(&self.name(), &host::namespace_socket()?)?;
         let socket = Netlink::new()?;
+        let mut changes = vec![netlink::skip_table(range.prefix(), rules::MARK)];
         for (address, _) in gateway.host_prefixes(is_local_address(gateway.v6.into())) {
-            for change in netlink::deliver_locally(link, address, rules::MARK, rules::MASK) {
-                match socket.apply([change]) {
-                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                    result => result?,
-                }
+            changes.extend(netlink::deliver_locally(link, address, rules::MARK, rules::MASK));
+        }
+        for change in changes {
+            match socket.apply([change]) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                result => result?,
             }
         }
         process::ensure_running(gateway, &self.settings.binary, &self.dir)

@@ -44,6 +44,22 @@ commands() {
     bossctl exec box -- sh -c "while kill -0 $(<pid); do sleep 0.05; done"
 }
 
+jobs_outlive_the_connection() {
+    # A disconnected exec is killed with its descendants. It starts last, so its end shows that the jobs have had their turn.
+    local job='(trap "" HUP; exec sleep 701) & busybox setsid sleep 702 & echo up; sleep 700' client
+    command ssh -F ssh_config -tt box.boss "$job" >session </dev/null &
+    client=$!
+    bossctl exec box -- sh -c 'until [ "$(busybox ps -o args | busybox grep -c "^sleep 70[012]")" = 3 ]; do sleep 0.05; done'
+    kill "$client"
+    bossctl exec box -- sh -c 'while busybox ps -o args | busybox grep -q "^sleep 700"; do sleep 0.05; done'
+    command "$BOSSCTL" exec box -- sh -c 'trap "" HUP; exec sleep 703' &
+    client=$!
+    bossctl exec box -- sh -c 'until busybox ps -o args | busybox grep -q "^sleep 703"; do sleep 0.05; done'
+    kill -KILL "$client"
+    bossctl exec box -- sh -c 'while busybox ps -o args | busybox grep -q "^sleep 703"; do sleep 0.05; done'
+    [ "$(bossctl exec box -- busybox ps -o args | grep -c '^sleep 70[12]')" = 2 ]
+}
+
 files() {
     mkdir -p 'tree/a b'
     cp data 'tree/a b/ü'

@@ -322,7 +322,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Back up the registry", "snapshot save backup.snap"),
         ],
     ),
-    ("secret", &[("Create a Secret from a file", "create db --from-file password=./password.txt")]),
+    (
+        "secret",
+        &[
+            ("Create a Secret from a file", "create db --from-file password=./password.txt"),
+            ("Replace its value", "create db --replace --from-stdin password"),
+        ],
+    ),
     ("token", &[("Create a join token for three nodes", "create --node --uses 3")]),
     (
         "auth",

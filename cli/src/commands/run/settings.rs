@@ -25,6 +25,15 @@ pub(super) fn apply(settings: &ContainerSettings, spec: &mut PodSpec) -> Result<
     let (volumes, mounts): (Vec<_>, Vec<_>) = in_memory.collect::<Result<_, _>>()?;
     spec.volumes.extend(volumes);
     let Some(container) = spec.containers.first_mut() else { return Ok(()) };
+    let mut credentials = spec.network.iter().flat_map(|network| &network.credentials);
+    let is_set = |name: &String| container.env.iter().any(|variable| variable.name == *name);
+    if let Some(credential) = credentials.find(|credential| is_set(&credential.env)) {
+        let problem = format!(
+            "--env would replace the placeholder of {} with a value that the sandbox can read: remove one of them",
+            credential.env
+        );
+        return Err(Failure::bad_input("cannot use --credential", problem));
+    }
     container.volume_mounts.extend(mounts);
     apply_to_container(settings, container)
 }

@@ -26,6 +26,19 @@ spec:
 /** Outlives the page, so that following a link of the result does not lose the text. It is not stored: it may hold Secrets. */
 let draft = "";
 
+/** Decodes a file in UTF-8 or UTF-16, as `bossctl apply` does. */
+async function readText(file: File): Promise<string> {
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const isLittleEndian = bytes[0] === 0xff || bytes[1] === 0;
+  const isBigEndian = bytes[0] === 0xfe || bytes[0] === 0;
+  const encoding = isBigEndian ? "utf-16be" : isLittleEndian ? "utf-16le" : "utf-8";
+  try {
+    return new TextDecoder(encoding, { fatal: true }).decode(bytes);
+  } catch {
+    throw new Error(`${file.name} is not UTF-8 text: save the file as UTF-8`);
+  }
+}
+
 export function ApplyPage() {
   const fallback = useSession().namespace || "default";
   const namespace = useNamespace()[0] || fallback;
@@ -40,7 +53,10 @@ export function ApplyPage() {
       setOutcome({ ...(await call<Outcome>("apply", { namespace, text, dryRun, force })), dryRun });
     });
   const open = ({ currentTarget: input }: { currentTarget: HTMLInputElement }) =>
-    task.run(async () => edit((await input.files?.[0]?.text()) ?? text));
+    task.run(async () => {
+      const file = input.files?.[0];
+      if (file) edit(await readText(file));
+    });
   return (
     <>
       <Title>Apply a manifest</Title>

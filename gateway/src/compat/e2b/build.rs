@@ -36,6 +36,12 @@ pub(super) const BUILDER_PREFIX: &str = "e2b-build-";
 const STAGING_PREFIX: &str = "e2b-files-";
 /// How long a staging pod lives after its last use.
 const STAGING_LIFETIME: Duration = Duration::from_secs(900);
+/// How long it lives after its last build has started.
+const RELEASE_DELAY: Duration = Duration::from_secs(3);
+/// The directory of a staging pod with the settings of the builds that have not started.
+const BUILDS_DIR: &str = "/e2b/builds";
+const LAUNCH_ATTEMPTS_MAX: u32 = 40;
+const LAUNCH_RETRY_DELAY: Duration = Duration::from_millis(250);
 const SETTINGS_BYTES_MAX: usize = 1 << 20;
 
 /// A template's staging pod, and the path of one build's settings in it.
@@ -48,7 +54,28 @@ impl Staging {
     fn new(call: &RestRequest, template: &str, build: &str) -> Result<Self, Problem> {
         let name = format!("{STAGING_PREFIX}{}", templates::id_of(template));
         let sandbox = Sandbox::named(&call.caller.client, &call.caller.namespace, &name);
-        Ok(Self { sandbox, path: format!("/e2b/builds/{}", validate_id("buildID", build)?) })
+        Ok(Self { sandbox, path: format!("{BUILDS_DIR}/{}", validate_id("buildID", build)?) })
+    }
+
+    /// Starts the pod, or extends the one that an earlier build has started.
+    async fn launch(&self, call: &RestRequest, pod: v1::Pod) -> Result<(), Error> {
+        let mut attempts = 1..LAUNCH_ATTEMPTS_MAX;
+        loop {
+            match Box::pin(pods::launch(&call.api, &call.caller.client, pod.clone())).await {
+                Err(Error::Api(ApiError::AlreadyExists(_))) => {}
+                launched => return launched.map(drop),
+            }
+            let reused = async {
+                self.sandbox.extend(STAGING_LIFETIME).await?;
+                self.sandbox.wait_started().await?;
+                self.sandbox.files().user("0").stat("/").await.map(drop)
+            };
+            match Box::pin(reused).await {
+                // It may have just expired.
+                Err(_) if attempts.next().is_some() => tokio::time::sleep(LAUNCH_RETRY_DELAY).await,
+                result => return result,
+            }
+        }
     }
 
     async fn read(&self) -> Result<TemplateMetadata, Problem> {
@@ -59,6 +86,17 @@ impl Staging {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Lets the pod expire, unless another build of the template has yet to start. A deletion would
+    /// race with a new build, which extends the pod before it writes its settings.
+    async fn release(&self) -> Result<(), Error> {
+        let files = self.sandbox.files().user("0");
+        files.remove(&self.path, false).await?;
+        if files.list(BUILDS_DIR, 1).await?.is_empty() {
+            self.sandbox.set_expiry(Some(expiry(RELEASE_DELAY))).await?;
+        }
+        Ok(())
     }
 
     /// Opens an uploaded archive, without compression.
@@ -137,14 +175,8 @@ pub(super) async fn request(call: &RestRequest, body: Body) -> Reply {
     let small = Template { cpus: Some(1), memory_mib: Some(256), ..Template::default() };
     let image = &call.api.settings().e2b_image;
     let mut pod = create::build_pod(call, &staging.sandbox.key().name, image, &small, Vec::new());
-    pod.spec.get_or_insert_default().expiry = Some(expiry());
-    match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
-        Err(Error::Api(ApiError::AlreadyExists(_))) => {
-            staging.sandbox.extend(STAGING_LIFETIME).await?;
-            staging.sandbox.wait_started().await?;
-        }
-        launched => drop(launched?),
-    }
+    pod.spec.get_or_insert_default().expiry = Some(expiry(STAGING_LIFETIME));
+    Box::pin(staging.launch(call, pod)).await?;
     let template = Template { cpus, memory_mib, ..Template::default() };
     let published = TemplateMetadata { names: names.clone(), template, build_id: build.clone() };
     let settings = serde_json::to_vec(&published).expect("the template is serializable");
@@ -160,8 +192,8 @@ fn new_build_id(call: &RestRequest) -> String {
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-fn expiry() -> v1::Expiry {
-    v1::Expiry { after_seconds: STAGING_LIFETIME.as_secs() as u32, ..v1::Expiry::default() }
+fn expiry(lifetime: Duration) -> v1::Expiry {
+    v1::Expiry { after_seconds: lifetime.as_secs() as u32, ..v1::Expiry::default() }
 }
 
 pub(super) async fn upload_link(call: &RestRequest, template: &str, hash: &str) -> Reply {
@@ -224,7 +256,11 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
         ..Default::default()
     };
     match Box::pin(Build::start(&call.caller.client, &call.caller.namespace, request)).await {
-        Ok(_) | Err(ApiError::AlreadyExists(_)) => Ok(body::empty(StatusCode::ACCEPTED)),
+        Ok(_) | Err(ApiError::AlreadyExists(_)) => {
+            // If this fails, the pod expires later.
+            let _ = Box::pin(staging.release()).await;
+            Ok(body::empty(StatusCode::ACCEPTED))
+        }
         Err(error) => Err(error.into()),
     }
 }

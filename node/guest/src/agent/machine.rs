@@ -204,8 +204,13 @@ impl MachineState {
             != (&previous.trusted_ca, &previous.sudo_variables)
         {
             let root_dir = RootDir::new(File::open("/")?.into());
-            crate::trust::install(&root_dir, &desired.trusted_ca, &desired.sudo_variables)
-                .context("install the credential proxy's CA")?;
+            crate::trust::install(
+                &root_dir,
+                &desired.trusted_ca,
+                &desired.sudo_variables,
+                &desired.image_bundles,
+            )
+            .context("install the credential proxy's CA")?;
         }
         rustix::system::sethostname(desired.hostname.as_bytes()).context("set the host name")?;
         for file in desired.etc_files.iter().filter(|file| !previous.etc_files.contains(file)) {

@@ -134,6 +134,9 @@ pub struct Configuration {
     /// The variables of the credential proxy, which sudo must keep.
     #[prost(string, repeated, tag = "21")]
     pub sudo_variables: Vec<String>,
+    /// The CA files that the image names in variables which the credential proxy replaces.
+    #[prost(string, repeated, tag = "22")]
+    pub image_bundles: Vec<String>,
 }
 
 /// A name and its value.

@@ -64,8 +64,13 @@ impl Root {
     /// Makes the container trust the credential proxy, if it has credentials.
     pub fn install_ca(&self, container: &super::Container) -> io::Result<()> {
         let root_dir = RootDir::new(self.directory.try_clone()?.into());
-        boss_guest::trust::install(&root_dir, &container.trusted_ca, &container.sudo_variables)
-            .context("install the credential proxy's CA")
+        boss_guest::trust::install(
+            &root_dir,
+            &container.trusted_ca,
+            &container.sudo_variables,
+            &container.image_bundles,
+        )
+        .context("install the credential proxy's CA")
     }
 
     /// Creates `/tmp` unless the image has it.

@@ -90,8 +90,13 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     if container.has_default_user {
         default_user::add(&root_dir).context("add the user `user` to the image")?;
     }
-    boss_guest::trust::install(&root_dir, &container.trusted_ca, &container.sudo_variables)
-        .context("install the credential proxy's CA")?;
+    boss_guest::trust::install(
+        &root_dir,
+        &container.trusted_ca,
+        &container.sudo_variables,
+        &container.image_bundles,
+    )
+    .context("install the credential proxy's CA")?;
     volumes::prepare(&root_dir, root, &populated, container.security.read_only_root)?;
     if config.is_restored && container.security.read_only_root {
         // CRIU pivots the root through /tmp, and cannot create another directory instead.

@@ -67,6 +67,7 @@ pub(super) fn config(pod: &v1::Pod, secrets: &FetchedObjects) -> Config {
     });
     Config {
         uid: uid(pod).to_string(),
+        namespace: namespace(pod).to_owned(),
         ca_key: ca_key.map(|key| String::from_utf8_lossy(key).into_owned()).unwrap_or_default(),
         rules: credentials::of(spec).iter().map(|credential| rule(credential, values())).collect(),
         aliases: aliases.collect(),

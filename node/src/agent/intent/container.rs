@@ -71,6 +71,7 @@ pub(super) fn container(
         pull_credentials: Vec::new(),
         trusted_ca: String::new(),
         sudo_variables: Vec::new(),
+        image_bundles: Vec::new(),
         hostname: hostname(metadata, spec),
         domain: domain(metadata, spec),
         hosts: spec.host_aliases.iter().map(alias).collect(),

@@ -3,21 +3,29 @@
 use std::{
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
-use boss_base::tls::Slot;
 use bytes::Bytes;
-use http::Version;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, StatusCode, Version};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::sync::Notify;
 
-use super::inject::Redactions;
+use super::{inject::Redactions, slots::Slot};
+
+/// How long to wait for `100 Continue`, which a host need not send.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A body with redacted trailers, which fails if its sender aborts it.
 pub(super) struct ForwardedBody {
     body: Incoming,
     version: Version,
     redactions: Redactions,
+    /// The body is not read until this is ready.
+    hold: Option<BoxFuture<'static, ()>>,
     /// A request counts against the pod's limit until its response ends.
     _slot: Option<Slot>,
 }
@@ -30,7 +38,22 @@ impl ForwardedBody {
         redactions: Redactions,
         slot: Option<Slot>,
     ) -> Self {
-        Self { body, version, redactions, _slot: slot }
+        Self { body, version, redactions, hold: None, _slot: slot }
+    }
+
+    /// Lets the host answer a request with `Expect: 100-continue`. The first read of the body sends
+    /// `100 Continue` to the pod.
+    pub(super) fn hold_until_continue(request: &mut Request<Self>) {
+        let continued = Arc::new(Notify::new());
+        let notify = Arc::clone(&continued);
+        hyper::ext::on_informational(request, move |response| {
+            if response.status() == StatusCode::CONTINUE {
+                notify.notify_one();
+            }
+        });
+        request.body_mut().hold = Some(Box::pin(async move {
+            let _ = tokio::time::timeout(CONTINUE_TIMEOUT, continued.notified()).await;
+        }));
     }
 }
 
@@ -42,6 +65,10 @@ impl Body for ForwardedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if let Some(hold) = &mut self.hold {
+            ready!(hold.poll_unpin(context));
+            self.hold = None;
+        }
         let next = ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(match next {
             Some(Ok(mut frame)) => {

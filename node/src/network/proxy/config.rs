@@ -24,6 +24,8 @@ pub(super) fn path(dir: &Path, pod: Ipv4Addr) -> PathBuf {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Config {
     pub(crate) uid: String,
+    #[serde(default)]
+    pub(crate) namespace: String,
     /// The private key of the CA, as PEM.
     pub(crate) ca_key: String,
     pub(crate) rules: Vec<Rule>,

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{
     ca,
-    config::{self, Source},
+    config::Source,
     dial::{self, Route},
     forward,
     process::{PORT, Proxy},
@@ -32,6 +32,7 @@ const RELAY_BUFFER_BYTES: usize = 32 << 10;
 pub(super) async fn serve(
     proxy: Arc<Proxy>,
     pod: Ipv4Addr,
+    source: Source,
     mut stream: TcpStream,
 ) -> io::Result<()> {
     let destination = stream.local_addr()?;
@@ -41,7 +42,6 @@ pub(super) async fn serve(
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     dial::configure(&stream)?;
-    let source = Source::open(config::path(&proxy.dir, pod))?;
     let config = source.current()?;
     let route = Route { proxy, pod, destination, source };
     let mut received = Vec::new();

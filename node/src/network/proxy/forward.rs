@@ -10,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-use boss_base::{tasks::OnExit, tls::Slot};
+use boss_base::tasks::OnExit;
 use boss_proto::credentials::host_matches;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
     header::{
-        ALT_SVC, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, FORWARDED, HOST,
+        ALT_SVC, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST,
         TRANSFER_ENCODING, UPGRADE,
     },
     request::Parts,
@@ -44,12 +44,14 @@ use super::{
     body::ForwardedBody,
     dial::Route,
     inject::{self, Redactions, Refusal},
+    slots::Slot,
 };
 
 /// The limit for the head of a message, and for the buffer of one body.
 const BUFFER_BYTES: u32 = 64 << 10;
 /// The HTTP/2 flow control window of one response.
 const WINDOW_BYTES: u32 = 256 << 10;
+const HEADERS_MAX: usize = 1_000;
 const STREAMS_MAX: u32 = 100;
 const IDLE_CONNECTIONS_MAX: usize = 4;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(50);
@@ -106,7 +108,8 @@ pub(super) async fn serve(
         builder.max_send_buf_size(BUFFER_BYTES as usize).serve_connection(stream, service).await
     } else {
         let mut builder = http1::Builder::new();
-        builder.max_buf_size(BUFFER_BYTES as usize);
+        builder.max_buf_size(BUFFER_BYTES as usize).max_headers(HEADERS_MAX);
+        builder.preserve_header_case(true);
         builder.serve_connection(stream, service).with_upgrades().await
     }
 }
@@ -121,6 +124,8 @@ fn client(route: &Arc<Route>, is_http2: bool) -> Client<HttpsConnector<Connector
         .pool_idle_timeout(IDLE_TIMEOUT)
         .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
         .http1_max_buf_size(BUFFER_BYTES as usize)
+        .http1_max_headers(HEADERS_MAX)
+        .http1_preserve_header_case(true)
         .http2_max_header_list_size(BUFFER_BYTES)
         .http2_max_send_buf_size(BUFFER_BYTES as usize)
         .http2_initial_stream_window_size(WINDOW_BYTES)
@@ -142,9 +147,9 @@ impl Forwarder {
                 format!("the node does not resolve {} to {}", self.host, destination.ip());
             return Err(Refusal::forbidden(message));
         }
-        let slot = proxy.take_slot(*pod);
-        let slot = slot.ok_or_else(|| Refusal::unavailable("too many connections and requests"))?;
         let config = source.current().map_err(|_| Refusal::unavailable("the pod is unknown"))?;
+        let slot = proxy.slots.take(&config.namespace, *pod);
+        let slot = slot.ok_or_else(|| Refusal::unavailable("too many connections and requests"))?;
         // The firewall may allow the address for another name, or as part of a network.
         if config.denied_hosts.iter().any(|pattern| host_matches(pattern, &self.host)) {
             return Err(Refusal::forbidden(format!("{} is in spec.network.deny", self.host)));
@@ -160,12 +165,19 @@ impl Forwarder {
             head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         let body = ForwardedBody::new(body, head.version, Redactions::default(), None);
+        let expectation = head.headers.get(EXPECT).filter(|_| head.version == Version::HTTP_11);
+        let expects_continue =
+            expectation.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         // The client uses HTTP/2 if the host offers it.
         head.version = Version::HTTP_11;
         clean_headers(&mut head.headers, is_websocket);
         let redactions = inject::apply(&config.rules, &self.host, destination.port(), &mut head)?;
 
-        let response = self.client.request(Request::from_parts(head, body)).await;
+        let mut request = Request::from_parts(head, body);
+        if expects_continue {
+            ForwardedBody::hold_until_continue(&mut request);
+        }
+        let response = self.client.request(request).await;
         let mut response = response.map_err(|error| bad_gateway(&self.host, &error))?;
         let mut slot = Some(slot);
         if let Some(pod_upgrade) = pod_upgrade
@@ -176,7 +188,7 @@ impl Forwarder {
         }
         redactions.apply(response.headers_mut());
         // The reason phrase could echo a value too.
-        response.extensions_mut().clear();
+        response.extensions_mut().remove::<hyper::ext::ReasonPhrase>();
         // HTTP/3 would not pass the proxy.
         response.headers_mut().remove(ALT_SVC);
         let version = response.version();

@@ -15,14 +15,18 @@ use std::{
 use boss_base::{
     open_files,
     tasks::{OnExit, Tasks},
-    tls::{Slot, Slots, Trust},
+    tls::Trust,
 };
 use rustix::process::{DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setsid};
 use rustls::{ClientConfig, client::Resumption};
 use socket2::{Domain, Socket, Type};
 use tokio::{net::TcpListener, process::Command};
 
-use super::connection;
+use super::{
+    config::{self, Config, Source},
+    connection,
+    slots::Slots,
+};
 use crate::network::{Addresses, is_local_address};
 
 /// The subcommand that runs this process.
@@ -33,9 +37,6 @@ pub(super) const PORT: u16 = 61_443;
 const BACKLOG: i32 = 4_096;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const THREADS_MAX: usize = 4;
-/// The connections and requests that are reserved for each pod, and its limit beyond those.
-const RESERVED_PER_POD: usize = 16;
-const SHARED_PER_POD_MAX: usize = 1_008;
 /// The limit for all pods together beyond their reserved slots.
 const SHARED_MAX: u64 = 16_384;
 
@@ -46,15 +47,7 @@ pub(super) struct Proxy {
     pub(super) tasks: Tasks,
     /// The TLS settings for connections to hosts.
     pub(super) tls: ClientConfig,
-    reserved: Slots,
-    shared: Slots,
-}
-
-impl Proxy {
-    /// Counts one connection or request of a pod; `None` if it has too many.
-    pub(super) fn take_slot(&self, pod: Ipv4Addr) -> Option<Slot> {
-        self.reserved.take(pod.into()).or_else(|_| self.shared.take(pod.into())).ok()
-    }
+    pub(super) slots: Slots,
 }
 
 /// Whether a process listens. The test socket does not listen, so it cannot be mistaken for one.
@@ -127,8 +120,7 @@ async fn serve(dir: PathBuf) -> io::Result<()> {
         dir,
         tasks: Tasks::new(),
         tls: client_config(),
-        reserved: Slots::new(usize::MAX, RESERVED_PER_POD),
-        shared: Slots::new((descriptors / 8).min(SHARED_MAX) as usize, SHARED_PER_POD_MAX),
+        slots: Slots::new((descriptors / 8).min(SHARED_MAX) as usize),
     });
     for listener in [v4].into_iter().chain(v6) {
         proxy.tasks.spawn("listener", OnExit::Log, accept(listener, Arc::clone(&proxy)));
@@ -167,11 +159,13 @@ async fn accept(listener: TcpListener, proxy: Arc<Proxy>) {
             IpAddr::V4(address) => address,
             IpAddr::V6(address) => Ipv4Addr::from_bits(address.to_bits() as u32),
         };
-        let Some(slot) = proxy.take_slot(pod) else { continue };
+        let Ok(source) = Source::open(config::path(&proxy.dir, pod)) else { continue };
+        let take_slot = |config: Arc<Config>| proxy.slots.take(&config.namespace, pod);
+        let Some(slot) = source.current().ok().and_then(take_slot) else { continue };
         let shared = Arc::clone(&proxy);
         proxy.tasks.spawn("connection", OnExit::Log, async move {
             // The pod sees a failure as a closed connection.
-            let _ = Box::pin(connection::serve(shared, pod, stream)).await;
+            let _ = Box::pin(connection::serve(shared, pod, source, stream)).await;
             drop(slot);
         });
     }

@@ -266,6 +266,7 @@ fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
         read_only_root: container.security.read_only_root,
         trusted_ca: container.trusted_ca.clone(),
         sudo_variables: container.sudo_variables.clone(),
+        image_bundles: container.image_bundles.clone(),
         has_default_user: container.has_default_user,
         writable_paths: machine.image_volumes,
         capabilities: vm_support::capability_mask(&container.security)?,

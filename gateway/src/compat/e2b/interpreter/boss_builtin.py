@@ -10,6 +10,7 @@ import select
 import signal
 import subprocess
 import sys
+import threading
 from typing import TYPE_CHECKING
 
 from boss_results import encode, output
@@ -47,9 +48,32 @@ class BuiltinKernel:
             for name, pipe in (("stdout", self.process.stdout), ("stderr", self.process.stderr))
             if pipe
         }
+        self.draining: tuple[threading.Thread, int] | None = None
 
     def execute(self, call: Call) -> None:
         """Raises EOFError if the process exits."""
+        self.stop_draining()
+        self.run(call)
+        stopped, stop = os.pipe()
+        thread = threading.Thread(target=self.drain, args=(stopped,), daemon=True)
+        thread.start()
+        self.draining = (thread, stop)
+
+    def drain(self, stopped: int) -> None:
+        """Discards what background processes print between executions, so that they never block."""
+        while stopped not in (ready := select.select([*self.outputs, stopped], [], [])[0]):
+            for descriptor in ready:
+                if not os.read(descriptor, 1 << 20):
+                    del self.outputs[descriptor]
+        os.close(stopped)
+
+    def stop_draining(self) -> None:
+        if self.draining:
+            (thread, stop), self.draining = self.draining, None
+            os.close(stop)
+            thread.join()
+
+    def run(self, call: Call) -> None:
         self.requests.write(json.dumps({"code": call.code, "env": call.env, "language": self.language}).encode() + b"\n")
         self.requests.flush()
         pending, has_begun = bytearray(), False
@@ -84,6 +108,7 @@ class BuiltinKernel:
                 del self.outputs[descriptor]
 
     def close(self) -> None:
+        self.stop_draining()
         for pipe in (self.requests, self.replies):
             with contextlib.suppress(OSError):
                 pipe.close()

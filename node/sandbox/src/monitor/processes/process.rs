@@ -42,6 +42,8 @@ pub(in crate::monitor) struct Process {
     /// The record's file, while a command runs.
     pub(super) record_file: Option<record::Writer>,
     pub(super) is_internal: bool,
+    /// See [`boss_guest::is_ssh_session`].
+    pub(super) is_ssh_session: bool,
     /// `None` once the process has been reaped and its PID may be reused, and for the main process,
     /// which the event loop supervises.
     pub(super) child: Option<Launched>,
@@ -63,6 +65,7 @@ impl Process {
         let now = time::boottime();
         let timeout = Duration::from_millis(start.spec.timeout_ms.into());
         self.timeout_at = (!timeout.is_zero()).then(|| now + timeout);
+        self.is_ssh_session = boss_guest::is_ssh_session(&start.spec.env);
         self.starting_until = Some(now + RELAYED_PID_TIMEOUT);
         if let Some(offset) = start.restored_offset {
             self.is_restored = true;
@@ -159,6 +162,8 @@ impl Process {
         // When a relay disconnects, the guest hangs up the process and kills its descendants.
         if self.child.as_ref().is_some_and(|child| child.relay.is_some()) {
             self.signal(Signal::KILL);
+        } else if self.is_ssh_session {
+            self.signal(Signal::HUP);
         } else {
             self.hang_up(programs);
         }

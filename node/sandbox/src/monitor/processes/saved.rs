@@ -33,6 +33,8 @@ pub(in crate::monitor) struct SavedProcess {
     mark: Option<ProcessMark>,
     is_command: bool,
     is_internal: bool,
+    #[serde(default)]
+    is_ssh_session: bool,
     linger: Option<Duration>,
     /// The time that is left until its timeout.
     timeout: Option<Duration>,
@@ -98,6 +100,7 @@ impl Processes {
         let mut process = Process::default();
         process.record = saved.record.clone();
         process.is_internal = saved.is_internal;
+        process.is_ssh_session = saved.is_ssh_session;
         process.clients.linger = saved.linger;
         process.timeout_at = saved.timeout.map(|timeout| time::boottime() + timeout);
         process.stdio.ends = ends;
@@ -125,6 +128,7 @@ fn describe(process: &mut Process, stdio: SavedStdio) -> SavedProcess {
         mark: process.child.as_ref().map(|child| child.mark),
         is_command: process.is_command(),
         is_internal: process.is_internal,
+        is_ssh_session: process.is_ssh_session,
         linger: process.clients.linger,
         timeout: process.timeout_at.map(|deadline| deadline.saturating_sub(time::boottime())),
         unread_input: process.stdio.unread_input.iter().copied().collect(),

@@ -1,9 +1,10 @@
 //! Combines a container's command, environment and working directory with the image's defaults, by
 //! the rules of Kubernetes. Pure: no I/O.
 
+use boss_guest::trust;
 use boss_proto::intent::Reason;
 use boss_sandbox::{
-    Spec,
+    Spec, Workload,
     variables::{DEFAULT_PATH, escape},
 };
 
@@ -28,6 +29,7 @@ pub(super) fn apply_image_defaults(spec: &mut Spec, image: &ImageConfig) -> Resu
         })?;
         spec.args = words.collect();
     }
+    keep_image_cas(spec, image);
     let path = ("PATH".to_owned(), DEFAULT_PATH.to_owned());
     let image_env =
         image.env_for(&spec.env).into_iter().map(|(name, value)| (name, escape(&value)));
@@ -41,6 +43,25 @@ pub(super) fn apply_image_defaults(spec: &mut Spec, image: &ImageConfig) -> Resu
     }
     spec.working_dir.get_or_insert_with(|| "/".to_owned());
     Ok(())
+}
+
+/// Keeps the trust of an image that names its own CAs in the credential proxy's variables.
+fn keep_image_cas(spec: &mut Spec, image: &ImageConfig) {
+    let Workload::Container(container) = &mut spec.workload else { return };
+    if container.trusted_ca.is_empty() {
+        return;
+    }
+    for (name, path) in image.env_for(&spec.env) {
+        let Some(replaced) = trust::VARIABLES.iter().find(|(other, _)| *other == name) else {
+            continue;
+        };
+        if path.starts_with('/') && path != replaced.1 {
+            container.image_bundles.push(path);
+            let variables =
+                spec.env.iter_mut().filter(|(key, value)| (&**key, &**value) == *replaced);
+            variables.for_each(|(_, value)| trust::BUNDLE.clone_into(value));
+        }
+    }
 }
 
 #[cfg(test)]
