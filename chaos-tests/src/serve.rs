@@ -53,9 +53,14 @@ impl Serve {
 
     /// Kills the process and restarts it on the same ports, with a new API key.
     pub async fn restart(&mut self) {
-        self.running.process().kill_now();
+        self.kill();
         let address = self.url().trim_start_matches("http://").to_owned();
         (self.running, self.variables) = launch(&self.bossctl, &address, &self.args).await;
+    }
+
+    /// Kills the process.
+    pub fn kill(&self) {
+        self.running.process().kill_now();
     }
 }
 

@@ -21,6 +21,7 @@ macro_rules! operation {
 
 mod audit;
 mod backups;
+mod binds;
 mod builds;
 mod create;
 mod delete;
@@ -49,6 +50,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
     [
         audit::OPERATIONS,
         backups::OPERATIONS,
+        binds::OPERATIONS,
         builds::OPERATIONS,
         create::OPERATIONS,
         delete::OPERATIONS,

@@ -1,5 +1,6 @@
 //! Tests the Docker Engine API of `bossctl serve` with the real Docker clients.
 
+mod binds;
 mod compose;
 mod containers;
 mod images;

@@ -121,7 +121,10 @@ async fn serve_docker(
             return Ok(None);
         }
     };
+    let home = crate::context::boss_home_dir();
     let config = boss_docker::Config {
+        warn: |problem| terminal::note(&crate::output::clean(problem)),
+        state_dir: home.map_or_else(|_| file.0.with_extension("state"), |home| home.join("docker")),
         client: session.client.clone(),
         namespace: session.namespace.clone(),
         class,

@@ -2,7 +2,8 @@
 
 use boss_client::{Query, Sandbox};
 use boss_proto::{
-    intent::{PodPhase, RunState},
+    containers::{default_container, default_status},
+    intent::{PodPhase, RestartPolicy, RunState},
     kind::Kind,
     lifetime, v1,
 };
@@ -60,7 +61,7 @@ pub(crate) enum Status {
 impl Status {
     pub(crate) fn of(pod: &v1::Pod) -> Self {
         let Some(status) = &pod.status else { return Self::Created };
-        let main = status.container_statuses.first();
+        let main = default_status(pod);
         let is_running = main.is_some_and(|main| main.state.iter().any(|s| s.running.is_some()));
         let run_state = pod.spec.as_ref().map_or("", |spec| &spec.run_state);
         if PodPhase::of(pod).is_terminal() {
@@ -71,7 +72,10 @@ impl Status {
             Self::Running
         } else if last_exit(pod).is_none() {
             Self::Created
-        } else if run_state == RunState::Stopped.as_str() || status.reason == "Stopped" {
+        } else if run_state == RunState::Stopped.as_str()
+            || status.reason == "Stopped"
+            || is_outlived_by_sidecar(pod)
+        {
             Self::Exited
         } else {
             Self::Restarting
@@ -94,9 +98,22 @@ impl Status {
     }
 }
 
+/// Whether the container has exited for good, while one that a webhook has added keeps the pod running.
+pub(crate) fn is_outlived_by_sidecar(pod: &v1::Pod) -> bool {
+    let Some(spec) = pod.spec.as_ref().filter(|spec| spec.containers.len() > 1) else {
+        return false;
+    };
+    let exit = default_status(pod).and_then(|main| main.state.as_ref()?.terminated.as_ref());
+    let is_final = |exit: &v1::ContainerTerminated| {
+        spec.restart_policy == RestartPolicy::Never.as_str()
+            || (spec.restart_policy == RestartPolicy::OnFailure.as_str() && exit.exit_code == 0)
+    };
+    PodPhase::of(pod) == PodPhase::Running && exit.is_some_and(is_final)
+}
+
 /// Returns how the latest finished run of the pod's container ended.
 pub(crate) fn last_exit(pod: &v1::Pod) -> Option<&v1::ContainerTerminated> {
-    let main = pod.status.as_ref()?.container_statuses.first()?;
+    let main = default_status(pod)?;
     main.state.iter().chain(&main.last_state).find_map(|state| state.terminated.as_ref())
 }
 
@@ -218,12 +235,12 @@ impl Container {
     }
 
     pub(crate) fn container_status(&self) -> Option<&v1::ContainerStatus> {
-        self.pod.status.as_ref()?.container_statuses.first()
+        default_status(&self.pod)
     }
 
     /// Returns `starting`, `healthy` or `unhealthy`, once a container with a health check has run.
     pub(crate) fn health(&self) -> Option<&'static str> {
-        self.pod.spec.as_ref()?.containers.first()?.readiness_probe.as_ref()?;
+        default_container(&self.pod)?.readiness_probe.as_ref()?;
         let main = self.container_status()?;
         match self.status() {
             Status::Created => None,

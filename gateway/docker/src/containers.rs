@@ -92,7 +92,7 @@ impl Container {
     }
 
     /// Waits until the pod has a node, which holds its files.
-    async fn scheduled_sandbox(&self, engine: &Engine) -> Result<Sandbox> {
+    pub(crate) async fn scheduled_sandbox(&self, engine: &Engine) -> Result<Sandbox> {
         let check = |pod: &v1::Pod| {
             if !pod.spec.as_ref()?.node_name.is_empty() {
                 return Some(Ok(()));

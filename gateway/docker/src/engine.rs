@@ -1,6 +1,6 @@
 //! The state that all requests share.
 
-use std::sync::Arc;
+use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 use boss_base::{
     clock::Clock,
@@ -9,7 +9,7 @@ use boss_base::{
 use boss_client::Client;
 use boss_proto::intent::SandboxClass;
 
-use crate::{containers, events, ports};
+use crate::{binds, container::Container, containers, events, ports};
 
 /// The field manager of all writes.
 pub(crate) const FIELD_MANAGER: &str = "docker";
@@ -22,6 +22,10 @@ pub struct Config {
     pub namespace: String,
     /// The sandbox class of new containers.
     pub class: SandboxClass,
+    /// The directory for the records of bind mounts. It is created when it is needed.
+    pub state_dir: PathBuf,
+    /// Shows the user a problem that no request can report.
+    pub warn: fn(&str),
     /// The source of time and of random ids.
     pub clock: Arc<dyn Clock>,
     /// The API is served until these tasks stop.
@@ -35,25 +39,38 @@ pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) namespace: String,
     pub(crate) class: SandboxClass,
+    pub(crate) state_dir: PathBuf,
+    pub(crate) warn: fn(&str),
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: Tasks,
+    pub(crate) binds: binds::Shared,
     pub(crate) containers: containers::Shared,
     pub(crate) events: events::Shared,
     pub(crate) ports: ports::Shared,
 }
 
 impl Shared {
-    pub(crate) fn new(Config { client, namespace, class, clock, tasks }: Config) -> Self {
+    pub(crate) fn new(
+        Config { client, namespace, class, state_dir, warn, clock, tasks }: Config,
+    ) -> Self {
         Self {
             client,
             namespace,
             class,
+            state_dir,
+            warn,
             clock,
             tasks,
+            binds: Default::default(),
             containers: Default::default(),
             events: Default::default(),
             ports: Default::default(),
         }
+    }
+
+    /// Tells the user about a problem of a container.
+    pub(crate) fn warn_about(&self, container: &Container, problem: impl Display) {
+        (self.warn)(&format!("container {}: {problem}", container.name));
     }
 
     /// Runs work in the background, until it finishes or the API shuts down.

@@ -2,6 +2,7 @@
 //! with the caller's own credential. A container is a pod.
 
 mod annotations;
+mod binds;
 mod container;
 mod containers;
 mod engine;

@@ -1,5 +1,5 @@
-//! A container's mounts: volumes are claims, bind mounts are `hostPath` volumes, and tmpfs mounts
-//! are `emptyDir` volumes in memory.
+//! A container's mounts: volumes are claims, bind mounts are `hostPath` volumes or
+//! [synchronized](crate::binds), and tmpfs mounts are `emptyDir` volumes in memory.
 
 mod parse;
 
@@ -7,12 +7,14 @@ use std::{collections::BTreeSet, path::Path};
 
 use boss_client::WriteOptions;
 use boss_proto::{annotations::POPULATE_VOLUMES, object::Resource, v1};
+use http::StatusCode;
 use serde_json::{Value, json};
 
 pub(crate) use self::parse::parse_size;
 use self::parse::{HostConfig, Mount, Mounts, Source};
 use crate::{
     annotations,
+    binds::{self, Bind},
     container::Container,
     engine::Engine,
     error::{Error, Result},
@@ -23,40 +25,55 @@ use crate::{
 const ANNOTATION: &str = "boss.dev/docker-mounts";
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const MOUNTS_MAX: usize = 64;
-const BIND_ALTERNATIVES: &str =
-    "use a named volume, copy the files with `docker cp`, or build them into the image";
 
-/// Adds the mounts of a new container to its pod, and creates the volumes that do not exist.
-pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Result<()> {
-    let mounts = requested(engine, &container.config).await?;
+/// Adds the mounts of a new container to its pod, and creates the volumes that do not exist. Returns
+/// the bind mounts that must be synchronized.
+pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Result<Vec<Bind>> {
+    let (mounts, inherits_binds) = requested(engine, &container.config).await?;
     if mounts.is_empty() {
-        return Ok(());
-    }
-    for (path, mount) in &mounts {
-        add_to_pod(container.pod.spec.get_or_insert_default(), path, mount)?;
+        return Ok(Vec::new());
     }
     let metadata = container.pod.metadata.get_or_insert_default();
     annotations::write(metadata, ANNOTATION, &mounts);
     if populates_volumes(&mounts)? {
         metadata.annotations.insert(POPULATE_VOLUMES.to_owned(), "true".to_owned());
     }
-    if let Some((path, _)) =
-        mounts.iter().find(|(_, mount)| matches!(mount.source, Source::Bind { .. }))
-    {
-        check_bind_mounts(engine, &mut container.pod, path).await?;
+    let (bound, others): (Mounts, Mounts) =
+        mounts.into_iter().partition(|(_, mount)| matches!(mount.source, Source::Bind { .. }));
+    for (path, mount) in &others {
+        add_to_pod(container.pod.spec.get_or_insert_default(), path, mount)?;
     }
-    prefer_node_of_project(container);
-    for mount in mounts.values() {
-        if let Some(settings) = mount.volume() {
-            Volume::ensure(engine, settings).await?;
+    let mut binds = Vec::new();
+    if !bound.is_empty() && !Box::pin(add_host_paths(engine, &mut container.pod, &bound)).await? {
+        // The other container's record could name any path on this machine.
+        if inherits_binds {
+            let next_step = "give this container the bind mounts themselves";
+            return Err(Error::unsupported("VolumesFrom with bind mounts", next_step));
         }
+        let checked = tokio::task::spawn_blocking(move || bound.iter().map(to_bind).collect());
+        let checked: Result<Vec<Bind>> = checked.await.map_err(Error::internal)?;
+        binds = checked?;
+        binds::add_to_pod(container.pod.spec.get_or_insert_default(), &binds);
     }
-    Ok(())
+    prefer_node_of_project(engine, container).await;
+    for settings in others.values().filter_map(Mount::volume) {
+        Volume::ensure(engine, settings).await?;
+    }
+    Ok(binds)
+}
+
+fn to_bind((target, mount): (&String, &Mount)) -> Result<Bind> {
+    match &mount.source {
+        Source::Bind { path, propagation, create } if !propagation.ends_with("shared") => {
+            Bind::new(path, target, mount.read_only, *create)
+        }
+        _ => Err(Error::unsupported(format!("shared propagation at {target}"), "remove it")),
+    }
 }
 
 /// Collects the mounts of a request. Explicit ones take precedence over those of other containers,
-/// and these over the image's volumes.
-async fn requested(engine: &Engine, config: &Value) -> Result<Mounts> {
+/// and these over the image's volumes. Also returns whether another container has provided a bind mount.
+async fn requested(engine: &Engine, config: &Value) -> Result<(Mounts, bool)> {
     let host: HostConfig = request::parse(&config["HostConfig"])?;
     if !matches!(host.volume_driver.as_str(), "" | "local") {
         return Err(Error::unsupported("HostConfig.VolumeDriver", "use local"));
@@ -79,6 +96,7 @@ async fn requested(engine: &Engine, config: &Value) -> Result<Mounts> {
             }
         }
     }
+    let inherits_binds = mounts.values().any(|mount| matches!(mount.source, Source::Bind { .. }));
     mounts.extend(host.mounts()?);
     check_count(mounts.len())?;
     if mounts.contains_key("/") {
@@ -90,7 +108,7 @@ async fn requested(engine: &Engine, config: &Value) -> Result<Mounts> {
             settings.validate()?;
         }
     }
-    Ok(mounts)
+    Ok((mounts, inherits_binds))
 }
 
 fn check_count(count: usize) -> Result<()> {
@@ -172,27 +190,32 @@ fn populates_volumes(mounts: &Mounts) -> Result<bool> {
     Ok(choices.contains(&true))
 }
 
-/// Refuses bind mounts, with their alternatives, unless this machine is a node and policy allows them.
-async fn check_bind_mounts(engine: &Engine, pod: &mut v1::Pod, path: &str) -> Result<()> {
-    let option = format!("the bind mount at {path}");
-    local_node::require(engine, pod, &option, BIND_ALTERNATIVES).await?;
-    let options = WriteOptions { dry_run: true, ..Default::default() };
-    match Box::pin(engine.client.create_with(pod.clone().into_object(), &options))
-        .await
-        .map_err(Error::from)
-    {
-        Err(error) if error.message.contains("hostPath") => Err(Error::new(
-            error.status,
-            format!("{option} is not allowed: {BIND_ALTERNATIVES} ({error})"),
-        )),
-        // The real request reports all other problems.
-        _ => Ok(()),
+/// Adds bind mounts as `hostPath` volumes if this machine is a node and policy allows them, and returns
+/// whether it has.
+async fn add_host_paths(engine: &Engine, pod: &mut v1::Pod, binds: &Mounts) -> Result<bool> {
+    let mut candidate = Box::new(pod.clone());
+    for (path, mount) in binds {
+        add_to_pod(candidate.spec.get_or_insert_default(), path, mount)?;
     }
+    match local_node::require(engine, &mut candidate, "a hostPath", "").await {
+        Err(error) if error.status == StatusCode::BAD_REQUEST => return Ok(false),
+        found => drop(found?),
+    }
+    let options = WriteOptions { dry_run: true, ..Default::default() };
+    let admitted = Box::pin(engine.client.create_with(candidate.clone().into_object(), &options));
+    // The real request reports all other problems.
+    if admitted.await.is_err_and(|error| Error::from(error).message.contains("hostPath")) {
+        return Ok(false);
+    }
+    *pod = *candidate;
+    Ok(true)
 }
 
 /// Keeps the mounts of a Compose project on one node, because a later service may need several.
-fn prefer_node_of_project(container: &mut Container) {
+async fn prefer_node_of_project(engine: &Engine, container: &mut Container) {
     let Some(project) = container.config["Labels"][PROJECT_LABEL].as_str() else { return };
+    // Volumes outlive the project's containers. A caller without volumes may not be allowed to list them.
+    let nodes = Volume::nodes_with(engine, PROJECT_LABEL, project).await.unwrap_or_default();
     let label = ("boss.dev/docker-project".to_owned(), ids::object_name(project));
     container.pod.metadata.get_or_insert_default().labels.extend([label.clone()]);
     let term = v1::PodAffinityTerm {
@@ -206,6 +229,15 @@ fn prefer_node_of_project(container: &mut Container) {
     let affinity = container.pod.spec.get_or_insert_default().affinity.get_or_insert_default();
     let preferred = &mut affinity.pod_affinity.get_or_insert_default().preferred;
     preferred.push(v1::PreferredPodTerm { weight: 100, pod_affinity_term: Some(term) });
+    if !nodes.is_empty() {
+        let match_expressions = vec![v1::LabelRequirement {
+            key: local_node::HOSTNAME_LABEL.to_owned(),
+            operator: "In".to_owned(),
+            values: nodes.into_iter().collect(),
+        }];
+        let preference = Some(v1::NodeSelectorTerm { match_expressions });
+        affinity.preferred.push(v1::PreferredTerm { weight: 100, preference });
+    }
 }
 
 /// Deletes the anonymous volumes of a removed container, unless other containers mount them.

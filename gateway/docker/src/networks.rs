@@ -68,7 +68,10 @@ async fn list(State(engine): State<Engine>, params: Params) -> Result<Response> 
 async fn create(State(engine): State<Engine>, body: Body) -> Result<Response> {
     let request: Value = request::json(body).await?;
     let network = Network::create(&engine, &request).await?;
-    Ok(response::json(StatusCode::CREATED, &json!({"Id": network.id, "Warning": ""})))
+    let has_subnet = request::is_set(&request["IPAM"]["Config"]);
+    let warning =
+        if has_subnet { "The subnet has no effect: the cluster assigns addresses." } else { "" };
+    Ok(response::json(StatusCode::CREATED, &json!({"Id": network.id, "Warning": warning})))
 }
 
 async fn inspect(State(engine): State<Engine>, Path(id): Path<String>) -> Result<Response> {

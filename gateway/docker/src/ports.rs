@@ -108,10 +108,19 @@ fn listen(
             .map_err(|error| request.bind_error(&error))
     };
     let mut published = engine.ports.lock();
-    let listeners = match published.remove(&container.id) {
-        Some(earlier) => earlier.listeners,
-        None => requests.iter().map(open).collect::<Result<_>>()?,
+    // Some of the earlier ports may have been taken when this process started.
+    let mut earlier = published.remove(&container.id).map_or_else(Vec::new, |old| old.listeners);
+    let reuse_or_open = |request: &Request| {
+        let serves = |listener: &Listener| {
+            let is_bound = |address: &SocketAddr| {
+                address.ip() == listener.address.ip()
+                    && [0, listener.address.port()].contains(&address.port())
+            };
+            listener.port == request.port.0 && request.candidates().iter().any(is_bound)
+        };
+        earlier.iter().position(serves).map_or_else(|| open(request), |at| Ok(earlier.remove(at)))
     };
+    let listeners: Vec<_> = requests.iter().map(reuse_or_open).collect::<Result<_>>()?;
     let bindings = listeners.iter().map(|listener| (listener.port, listener.address)).collect();
     let attempt = attempt(container).saturating_add(u32::from(!container.status().is_running()));
     published.insert(container.id.clone(), Published { listeners, attempt });

@@ -1,7 +1,10 @@
 //! Ping, version, system information and disk usage.
 
 use axum::{Router, extract::State, response::Response, routing::get};
-use boss_proto::quantity::{Bytes, MilliCpu};
+use boss_proto::{
+    quantity::{Bytes, MilliCpu},
+    v1,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -13,6 +16,8 @@ use crate::{
 };
 
 pub(crate) const API_VERSION: &str = "1.44";
+/// The runtime that selects no RuntimeClass.
+pub(crate) const DEFAULT_RUNTIME: &str = "runc";
 const API_VERSION_MIN: &str = "1.24";
 /// The Docker release that introduced [`API_VERSION`]. Clients derive features from it.
 const ENGINE_VERSION: &str = "25.0.0";
@@ -75,9 +80,19 @@ async fn info(State(engine): State<Engine>) -> Result<Response> {
         "IndexServerAddress": "https://index.docker.io/v1/",
         "Labels": [format!("boss.dev/class={}", engine.class)],
         "SecurityOptions": [],
-        "Runtimes": {},
+        "KernelVersion": kernel_version(&engine).await,
+        "DefaultRuntime": DEFAULT_RUNTIME,
+        "Runtimes": { DEFAULT_RUNTIME: { "path": "boss-node" } },
         "Swarm": { "LocalNodeState": "inactive" },
     })))
+}
+
+/// Returns the kernel release of a node. A caller who may not list nodes gets that of this machine.
+async fn kernel_version(engine: &Engine) -> String {
+    let nodes = Box::pin(engine.client.api::<v1::Node>("").list()).await;
+    let mut nodes = nodes.into_iter().flat_map(|list| list.items);
+    let reported = nodes.find_map(|node| Some(node.status?.node_info?.kernel));
+    reported.unwrap_or_else(|| rustix::system::uname().release().to_string_lossy().into_owned())
 }
 
 /// Returns the CPUs and bytes of memory of the largest node that can run a container.

@@ -26,8 +26,8 @@ async fn run_suite(docker: &Docker, name: &str) {
     succeed(&docker.python, &["-B", &super::script("projects.py"), name]).await;
 }
 
-/// Sets the namespace's security profile. Bind mounts need `privileged`.
-async fn enforce(docker: &Docker, profile: &str) {
+/// Sets the namespace's security profile. A bind mount is a `hostPath` only in `privileged`.
+pub(super) async fn enforce(docker: &Docker, profile: &str) {
     let label = format!("boss.dev/enforce={profile}");
     let args = ["label", "namespace", "default", &label, "--overwrite"];
     Bossctl::of(&docker.cluster).succeed(&args).await;
@@ -60,11 +60,6 @@ fn networks_volumes_and_events_work_and_ports_survive_a_restart_of_serve() {
         docker.run("stop -t 0 web").await;
         let is_closed = async || wait::holds(TcpStream::connect(&address).await.is_err(), "open");
         docker.cluster.wait("the port is released", is_closed).await;
-
-        enforce(docker, "baseline").await;
-        let home = docker.cli.home().display();
-        let refused = docker.fail(&format!("create -v {home}:/data {IMAGE} true")).await;
-        assert!(refused.contains("named volume"), "{refused}");
     });
 }
 

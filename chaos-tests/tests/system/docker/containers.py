@@ -43,6 +43,14 @@ class Containers(unittest.TestCase):
             list(pool.map(run, range(16)))
         self.assertIn(container.exec_run("true", workdir="/missing").exit_code, (126, 127))
 
+    def test_an_exec_that_cannot_start_has_dockers_message_and_a_second_start_runs_nothing(self) -> None:
+        container = self.start()
+        self.assertTrue(container.exec_run("/etc/passwd").output.startswith(b"OCI runtime exec failed"))
+        instance = CLIENT.api.exec_create(container.id, ["sh", "-c", "echo ran >>/runs"])
+        for _ in range(2):
+            CLIENT.api.exec_start(instance, tty=True)
+        self.assertEqual(container.exec_run("cat /runs").output, b"ran\n")
+
     def test_a_restart_keeps_an_auto_remove_container_and_a_kill_removes_it(self) -> None:
         container = CLIENT.containers.run(IMAGE, "sleep 600", detach=True, auto_remove=True)
         container.restart(timeout=0)

@@ -19,6 +19,7 @@ fn the_docker_cli_and_docker_py_manage_containers() {
         Box::pin(a_container_keeps_its_files_and_outlives_serve(docker)).await;
         Box::pin(admission_and_namespaces_apply(docker)).await;
         docker.python.succeed(&["-B", &super::script("containers.py"), IMAGE]).await;
+        Box::pin(an_attached_client_outlives_the_agent_and_the_server(docker)).await;
     });
 }
 
@@ -55,6 +56,24 @@ async fn a_container_keeps_its_files_and_outlives_serve(docker: &mut Docker) {
     assert_eq!(docker.run(&format!("start -a {}", &id[..8])).await, "kept");
     assert_eq!(docker.run("logs old").await, "keptkept");
     assert_eq!(docker.run("ps -f status=exited --format {{.Names}}").await, "old");
+}
+
+async fn an_attached_client_outlives_the_agent_and_the_server(docker: &mut Docker) {
+    let script = "echo first; until [ -e /go ]; do sleep 0.05; done; echo last; exit 3";
+    let client = docker.cli.start(&["run", "--name", "job", IMAGE, "sh", "-c", script], None);
+    let has_begun = async || wait::holds(client.stdout() == "first\n", client.stderr());
+    docker.cluster.wait("the client is attached", has_begun).await;
+    docker.cluster.kill_node(0);
+    docker.cluster.kill_server(1);
+    docker.cluster.start_server(1);
+    docker.cluster.start_node(0);
+    let has_continued = async || {
+        let output = docker.cli.run(&["exec", "-d", "job", "sh", "-c", ": >/go"]).await;
+        wait::holds(output.code == 0 || client.stdout().contains("last"), output.stderr)
+    };
+    docker.cluster.wait("the agent has reconnected", has_continued).await;
+    let output = client.wait().await;
+    assert_eq!((output.code, &*output.stdout), (3, "first\nlast\n"), "{}", output.stderr);
 }
 
 async fn admission_and_namespaces_apply(docker: &Docker) {

@@ -119,10 +119,11 @@ pub(super) async fn put(
     params: Params,
     body: Body,
 ) -> Result<StatusCode> {
+    let mut target = Target::find(&engine, &container, &params).await?;
     if params.flag("copyUIDGID") {
-        return Err(Error::unsupported("copyUIDGID (cp --archive)", "run chown with docker exec"));
+        // Docker gives the files to the container's user.
+        target.files = target.files.user("");
     }
-    let target = Target::find(&engine, &container, &params).await?;
     if target.info.r#type() != Type::Directory {
         return Err(Error::invalid("extraction point is not a directory"));
     }

@@ -1,6 +1,6 @@
 //! Attaches to the main process of a container, usually before it starts.
 
-use std::future::pending;
+use std::{future::pending, time::Duration};
 
 use axum::{
     extract::{Request, State},
@@ -10,7 +10,7 @@ use boss_client::{
     Sandbox,
     sandbox::{self, AttachOptions, Event, Process},
 };
-use boss_proto::v1;
+use boss_proto::{commands::skipped_notice, v1};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
@@ -29,6 +29,10 @@ use crate::{
     events,
     request::Params,
 };
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A client waits for at least ten minutes without output while the cluster cannot be reached.
+const RETRIES_MAX: u32 = 1_200;
 
 type Sizes = watch::Receiver<Option<v1::TerminalSize>>;
 
@@ -64,16 +68,8 @@ pub(super) async fn attach(
             if !params.flag("stream") {
                 return Ok(());
             }
-            let relayed = async {
-                let process = Box::pin(connect(&sandbox, &container)).await?;
-                let stdin = process.input();
-                tokio::select! {
-                    result = Box::pin(copy_output(process, &output)) => result,
-                    () = copy_input(input, keys, &stdin) => Ok(()),
-                    () = copy_sizes(sizes, &stdin) => Ok(()),
-                }
-            };
-            match relayed.await {
+            let mut client = Client { input, keys, sizes, offset: None };
+            match Box::pin(client.relay(&sandbox, &container, &output)).await {
                 Err(sandbox::Error::NotFound(_) | sandbox::Error::NotRunning(_)) => Ok(()),
                 result => result.map_err(Error::from),
             }
@@ -83,8 +79,63 @@ pub(super) async fn attach(
     Ok(response)
 }
 
-/// Attaches to the current run, or to the next one from its first byte.
-async fn connect(sandbox: &Sandbox, container: &Container) -> Result<Process, sandbox::Error> {
+/// The state of an attached client that outlives its connections to the cluster.
+struct Client {
+    input: Option<Input>,
+    keys: DetachKeys,
+    sizes: Sizes,
+    /// The offset of the next output, once the client has been attached.
+    offset: Option<u64>,
+}
+
+impl Client {
+    /// Relays the streams until the process exits, also across restarts of servers and agents.
+    async fn relay(
+        &mut self,
+        sandbox: &Sandbox,
+        container: &Container,
+        output: &Output,
+    ) -> Result<(), sandbox::Error> {
+        let mut options = Box::pin(await_run(sandbox, container)).await?;
+        let mut failures = 0;
+        loop {
+            let mut is_detached = false;
+            let connection = async {
+                let process = Box::pin(sandbox.attach(options.clone())).await?;
+                let stdin = process.input();
+                let input = async {
+                    is_detached = copy_input(self.input.as_mut(), &mut self.keys, &stdin).await;
+                    // After a detach, the node ends the output once it has all earlier input.
+                    pending().await
+                };
+                tokio::select! {
+                    result = Box::pin(copy_output(process, &mut self.offset, output)) => result,
+                    () = input => Ok(()),
+                    () = copy_sizes(&mut self.sizes, &stdin) => Ok(()),
+                }
+            };
+            let result = connection.await;
+            failures = if self.offset.is_none() || self.offset == options.after {
+                failures + 1
+            } else {
+                0
+            };
+            options.after = self.offset.or(options.after);
+            match result {
+                Err(error) if error.is_transient() && !is_detached && failures < RETRIES_MAX => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+/// Returns the options for the current run, or waits for the next one and attaches to its first byte.
+async fn await_run(
+    sandbox: &Sandbox,
+    container: &Container,
+) -> Result<AttachOptions, sandbox::Error> {
     let mut options = AttachOptions::default();
     if container.status() != Status::Running {
         let has_started = |pod: &v1::Pod| {
@@ -95,37 +146,51 @@ async fn connect(sandbox: &Sandbox, container: &Container) -> Result<Process, sa
         options.after = Some(0);
         options.size = console_size(&container.config["HostConfig"]["ConsoleSize"]);
     }
-    Box::pin(sandbox.attach(options)).await
+    Ok(options)
 }
 
-async fn copy_output(mut process: Process, output: &Output) -> Result<(), sandbox::Error> {
+async fn copy_output(
+    mut process: Process,
+    offset: &mut Option<u64>,
+    output: &Output,
+) -> Result<(), sandbox::Error> {
+    if let Some(info) = process.attach_info().await? {
+        let missed = offset.map_or(0, |expected| info.offset.saturating_sub(expected));
+        if missed > 0 {
+            output.send(Channel::Stderr, skipped_notice(missed).into()).await;
+        }
+        *offset = Some(info.offset);
+    }
     loop {
         match process.next().await? {
             Event::Stdout(bytes) => output.send(Channel::Stdout, bytes).await,
             Event::Stderr(bytes) => output.send(Channel::Stderr, bytes).await,
             Event::Exited(_) => return Ok(()),
         }
+        *offset = Some(process.offset());
     }
 }
 
-/// Never returns: after a detach, the node ends the output once it has all earlier input.
-async fn copy_input(input: Option<Input>, mut keys: DetachKeys, stdin: &sandbox::Input) {
-    if let Some(mut input) = input {
-        let mut closes_stdin = true;
-        while let Some(chunk) = input.recv().await {
-            let (bytes, is_detached) = keys.scan(chunk);
-            stdin.write(bytes).await;
-            if is_detached {
-                closes_stdin = false;
-                break;
-            }
+/// Returns whether the client has detached.
+async fn copy_input(
+    input: Option<&mut Input>,
+    keys: &mut DetachKeys,
+    stdin: &sandbox::Input,
+) -> bool {
+    let Some(input) = input else { return false };
+    while let Some(chunk) = input.recv().await {
+        let (bytes, is_detached) = keys.scan(chunk);
+        stdin.write(bytes).await;
+        if is_detached {
+            stdin.detach().await;
+            return true;
         }
-        if closes_stdin { stdin.close().await } else { stdin.detach().await }
     }
-    pending().await
+    stdin.close().await;
+    false
 }
 
-async fn copy_sizes(mut sizes: Sizes, stdin: &sandbox::Input) {
+async fn copy_sizes(sizes: &mut Sizes, stdin: &sandbox::Input) {
     while sizes.changed().await.is_ok() {
         let size = sizes.borrow_and_update().unwrap_or_default();
         stdin.resize(size.rows, size.columns).await;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{config, to_completion};
 use crate::{
+    binds,
     container::{API_LABEL, Container, ID_LABEL, NAME_LABEL, RECORD_ANNOTATION},
     engine::{Engine, FIELD_MANAGER},
     error::{Error, Result},
@@ -93,25 +94,34 @@ async fn configure_and_store(
     chosen_by: &images::ChosenBy,
 ) -> Result<()> {
     Box::pin(networks::configure(engine, container)).await?;
-    Box::pin(mounts::configure(engine, container)).await?;
+    let binds = Box::pin(mounts::configure(engine, container)).await?;
     Box::pin(ports::configure(engine, container)).await?;
     chosen_by.check(engine, container).await?;
-    match Box::pin(store(engine, container)).await {
-        Err(error) if matches!(error.api(), Some(ApiError::AlreadyExists(_))) => {}
-        stored => return Ok(stored?),
+    let sandbox = match Box::pin(store(engine, container)).await {
+        Err(error) if matches!(error.api(), Some(ApiError::AlreadyExists(_))) => {
+            // The pod that has the name may be a renamed container, or no container at all.
+            require_unused(engine, &container.name).await?;
+            container.pod.metadata.get_or_insert_default().name =
+                ids::object_name(&format!("{}-{}", container.name, ids::short(&container.id)));
+            Box::pin(store(engine, container)).await?
+        }
+        stored => stored?,
+    };
+    if binds.is_empty() {
+        return Ok(());
     }
-    // The pod that has the name may be a renamed container, or no container at all.
-    require_unused(engine, &container.name).await?;
-    container.pod.metadata.get_or_insert_default().name =
-        ids::object_name(&format!("{}-{}", container.name, ids::short(&container.id)));
-    Ok(Box::pin(store(engine, container)).await?)
+    let recorded = binds::record(engine, &Box::pin(sandbox.pod()).await?, &binds);
+    if recorded.is_err() {
+        Box::pin(sandbox.remove(Some(0))).await?;
+    }
+    recorded
 }
 
-async fn store(engine: &Engine, container: &Container) -> Result<(), sandbox::Error> {
+async fn store(engine: &Engine, container: &Container) -> Result<Sandbox, sandbox::Error> {
     let mut pod = container.pod.clone();
     let annotations = &mut pod.metadata.get_or_insert_default().annotations;
     annotations.insert(RECORD_ANNOTATION.to_owned(), container.record());
-    Box::pin(Sandbox::create_as(&engine.client, *pod, FIELD_MANAGER)).await.map(drop)
+    Box::pin(Sandbox::create_as(&engine.client, *pod, FIELD_MANAGER)).await
 }
 
 fn suggest_microvm(engine: &Engine, container: &Container, mut error: Error) -> Error {

@@ -27,6 +27,7 @@ use super::{
     to_completion,
 };
 use crate::{
+    binds::{self, Changes},
     container::Container,
     engine::Engine,
     error::{Error, Result},
@@ -147,8 +148,10 @@ pub(super) async fn start(
     let upgrade = request.extensions_mut().remove();
     let start: StartConfig = request::json(request.into_body()).await?;
     let instance = engine.containers.execs.get(&id)?;
-    if !instance.claim() {
-        return Err(Error::conflict(format!("exec instance {id} has already been started")));
+    let is_first = instance.claim();
+    let conflict = Error::conflict(format!("exec instance {id} has already been started"));
+    if start.detach && !is_first {
+        return Err(conflict);
     }
     if start.detach {
         return to_completion(
@@ -165,8 +168,12 @@ pub(super) async fn start(
     let format = Format { stdout, stderr, is_raw: start.tty };
     let (response, input, output) = hijack::open(&engine, upgrade, format);
     engine.clone().spawn("docker exec", async move {
+        // Docker reports this in the stream, and Compose starts each exec twice.
+        if !is_first {
+            return output.send(Channel::Stdout, format!("{conflict}\r\n").into()).await;
+        }
         match instance.launch(&engine, &start).await {
-            Ok(stream) => Box::pin(instance.relay(stream, input, output)).await,
+            Ok(stream) => Box::pin(instance.relay(&engine, stream, input, output)).await,
             Err(error) => output.send(Channel::Stdout, format!("{error}\r\n").into()).await,
         }
         instance.finish(engine).await;
@@ -213,15 +220,25 @@ impl Instance {
             ..Default::default()
         };
         self.report(engine, "exec_start");
+        self.synchronize(engine).await;
         let sandbox = self.container.sandbox(engine);
         let stream = Box::pin(sandbox.start_command(command, options)).await.inspect_err(|_| {
             self.phase.send_replace(Phase::Started { pid: 0, exit_code: Some(NOT_STARTED) });
         })?;
         self.update(stream.record());
         if stream.record().state() == v1::command::State::NotStarted {
-            return Err(Error::invalid(format!("exec failed: {}", stream.record().message)));
+            // Clients recognize this prefix.
+            let message = &stream.record().message;
+            return Err(Error::invalid(format!("OCI runtime exec failed: {message}")));
         }
         Ok(stream)
+    }
+
+    /// A command must run even if a mounted directory is gone, so a failure is only logged.
+    async fn synchronize(&self, engine: &Engine) {
+        if let Err(error) = binds::flush(engine, &self.container, Changes::Reported).await {
+            engine.warn_about(&self.container, error);
+        }
     }
 
     fn update(&self, record: &v1::Command) {
@@ -241,7 +258,7 @@ impl Instance {
         });
     }
 
-    async fn relay(&self, stream: CommandStream, input: Input, output: Output) {
+    async fn relay(&self, engine: &Engine, stream: CommandStream, input: Input, output: Output) {
         let handle = stream.handle().clone();
         let input = self.config.attach_stdin.then_some(input);
         // Input continues after a hangup, so that the command gets all that the client has sent.
@@ -255,7 +272,7 @@ impl Instance {
             }
         };
         tokio::select! {
-            () = output.run(Box::pin(self.copy_output(stream, &output))) => {}
+            () = output.run(Box::pin(self.copy_output(engine, stream, &output))) => {}
             () = until_detached => {}
         }
         drop(output);
@@ -264,7 +281,12 @@ impl Instance {
         }
     }
 
-    async fn copy_output(&self, mut stream: CommandStream, output: &Output) -> Result<()> {
+    async fn copy_output(
+        &self,
+        engine: &Engine,
+        mut stream: CommandStream,
+        output: &Output,
+    ) -> Result<()> {
         loop {
             match stream.next().await.inspect_err(|_| self.mark_lost())? {
                 CommandEvent::Stdout(bytes) => output.send(Channel::Stdout, bytes).await,
@@ -273,6 +295,7 @@ impl Instance {
                     return Err(Error::internal(format!("{bytes} bytes of output were lost")));
                 }
                 CommandEvent::Finished(record) => {
+                    self.synchronize(engine).await;
                     self.update(&record);
                     return Ok(());
                 }

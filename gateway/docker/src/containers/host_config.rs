@@ -140,7 +140,7 @@ impl HostConfig {
         self.apply_restart_policy(spec)?;
         self.apply_pod_security(spec)?;
         self.apply_security(main.security_context.get_or_insert_default())?;
-        if self.runtime != "runc" {
+        if self.runtime != crate::system::DEFAULT_RUNTIME {
             spec.runtime_class_name.clone_from(&self.runtime);
         }
         main.init = Some(self.init);

@@ -12,7 +12,8 @@ use nix::sys::signal::Signal;
 
 use super::{config, remove, session::Session, to_completion};
 use crate::{
-    container::{Container, Status},
+    binds::{self, Changes},
+    container::{Container, Status, is_outlived_by_sidecar},
     engine::Engine,
     error::{Error, Result},
     events, ports,
@@ -72,8 +73,17 @@ async fn run(engine: Engine, container: Container, stop: Option<StopOptions>) ->
 }
 
 async fn start_pod(engine: &Engine, container: &Container, session: &Session) -> Result<()> {
+    if !binds::are_available(engine, container) {
+        return Err(Error::conflict(
+            "its bind mounts are those of another machine or user: create the container again",
+        ));
+    }
+    binds::flush(engine, container, Changes::All).await?;
     Box::pin(ports::publish(engine, container)).await?;
     let sandbox = container.sandbox(engine);
+    if is_outlived_by_sidecar(&container.pod) {
+        sandbox.stop_with(KILL).await?;
+    }
     let options = StartOptions { awaits_attach: !session.attached.is_closed() };
     let mut result = sandbox.start(options).await;
     // The first start pulls the image if the node lacks it, which has no time limit.
@@ -111,7 +121,7 @@ pub(super) async fn stop(
 async fn stop_pod(engine: &Engine, container: &Container, options: StopOptions) -> Result<()> {
     container.sandbox(engine).stop_with(options).await?;
     ports::release(engine, container);
-    Ok(())
+    binds::flush(engine, container, Changes::All).await
 }
 
 pub(super) async fn kill(

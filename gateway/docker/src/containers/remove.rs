@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::to_completion;
 use crate::{
+    binds::{self, Changes},
     container::{Container, Status},
     engine::Engine,
     error::{Error, Result},
@@ -38,12 +39,23 @@ pub(super) async fn remove(
 }
 
 async fn delete(engine: &Engine, container: &Container, with_volumes: bool) -> Result<()> {
+    if binds::are_used(&container.pod) && container.status() != Status::Created {
+        save_binds(engine, container).await;
+    }
     Box::pin(container.sandbox(engine).remove(Some(0))).await?;
+    binds::forget(engine, container);
     ports::release(engine, container);
     if with_volumes {
         Box::pin(mounts::remove_anonymous(engine, container)).await?;
     }
     Ok(())
+}
+
+/// Copies what the container has written. A lost node must not keep it from being removed.
+async fn save_binds(engine: &Engine, container: &Container) {
+    if let Err(error) = binds::flush(engine, container, Changes::All).await {
+        engine.warn_about(container, format_args!("its last changes may be lost: {error}"));
+    }
 }
 
 pub(super) async fn prune(State(engine): State<Engine>, params: Params) -> Result<Response> {
@@ -74,10 +86,11 @@ async fn delete_unless_running(
 ) -> Result<bool> {
     let session = engine.containers.sessions.get(&container.id);
     let _starting = session.starting.lock().await;
-    if Status::of(&container.sandbox(engine).pod().await?).is_running() {
+    let pod = Box::new(container.sandbox(engine).pod().await?);
+    if Status::of(&pod).is_running() {
         return Ok(false);
     }
-    delete(engine, container, with_volumes).await.map(|()| true)
+    delete(engine, &Container { pod, ..container.clone() }, with_volumes).await.map(|()| true)
 }
 
 fn has_auto_remove(container: &Container) -> bool {
@@ -94,7 +107,7 @@ pub(super) fn remove_after_exit(engine: &Engine, container: Container) {
         if let Err(error) = Box::pin(auto_remove(&owned, &container)).await
             && !error.is_not_found()
         {
-            tracing::warn!(container = container.name, %error, "failed to remove a container");
+            owned.warn_about(&container, format_args!("cannot remove it: {error}"));
         }
     });
 }

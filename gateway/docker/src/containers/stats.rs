@@ -70,7 +70,7 @@ impl Sampler {
         let pod = Box::pin(self.usage()).await?.unwrap_or_default();
         let usage = pod.usage.unwrap_or_default();
         let totals = pod.totals.unwrap_or_default();
-        let total_micros = pod.containers.first().map_or(0, |main| main.cpu_total_micros);
+        let total_micros: u64 = pod.containers.iter().map(|one| one.cpu_total_micros).sum();
         let window_ms = u64::from(pod.window_millis);
         let window_micros = u64::from(usage.cpu_millis) * window_ms;
         let clock = &self.engine.clock;

@@ -1,12 +1,12 @@
 //! Waits for a container to exit or to be removed.
 
 use axum::{extract::State, response::Response};
-use boss_client::sandbox::Error as SandboxError;
 use boss_proto::{intent::PodPhase, v1};
 use futures_util::stream;
 use serde_json::{Value, json};
 
 use crate::{
+    binds::{self, Changes},
     container::{Container, Status, exit_code, last_exit},
     engine::Engine,
     error::{Error, Result},
@@ -24,6 +24,9 @@ pub(super) async fn wait(
 ) -> Result<Response> {
     let until_removed = match params.get("condition").unwrap_or("not-running") {
         "not-running" if !container.status().is_running() => {
+            if container.status() == Status::Exited {
+                binds::flush(&engine, &container, Changes::All).await?;
+            }
             return Ok(response::ok(&json!({ "StatusCode": container.exit_code() })));
         }
         "not-running" | "next-exit" => false,
@@ -45,9 +48,15 @@ async fn outcome(engine: Engine, container: Container, until_removed: bool) -> V
         is_done.then_some(())
     };
     let result = Box::pin(container.sandbox(&engine).watch_until(&container.pod, check)).await;
+    let result = match result {
+        Ok(()) => binds::flush(&engine, &container, Changes::All).await,
+        Err(error) => Err(error.into()),
+    };
     match result {
-        Ok(()) | Err(SandboxError::NotFound(_)) => json!({ "StatusCode": code }),
-        Err(error) => json!({ "StatusCode": -1, "Error": { "Message": error.to_string() } }),
+        Err(error) if !error.is_not_found() && binds::are_available(&engine, &container) => {
+            json!({ "StatusCode": -1, "Error": { "Message": error.to_string() } })
+        }
+        _ => json!({ "StatusCode": code }),
     }
 }
 

@@ -8,6 +8,7 @@ use boss_proto::{object::Resource, v1};
 use pbjson_types::Timestamp;
 
 use crate::{
+    binds,
     container::{Container, Status, last_exit},
     engine::Engine,
     events, ports,
@@ -74,6 +75,7 @@ impl Observer {
                 changed(&self.engine, before.as_ref(), &container);
             } else if container.status().is_running() {
                 ports::restore(&self.engine, &container);
+                binds::follow(&self.engine, &container);
             }
             self.containers.insert(container.id.clone(), container);
         }
@@ -97,6 +99,9 @@ fn changed(engine: &Engine, before: Option<&Container>, now: &Container) {
         ports::release_after_exit(engine, now);
     } else if !statuses.0.is_running() {
         ports::restore(engine, now);
+    }
+    if running_since(now).is_some() && running_since(now) != before.and_then(running_since) {
+        binds::follow(engine, now);
     }
     report_runs(engine, before, now);
     match statuses {
@@ -134,6 +139,7 @@ fn report_runs(engine: &Engine, before: Option<&Container>, now: &Container) {
 }
 
 fn removed(engine: &Engine, container: &Container) {
+    binds::forget(engine, container);
     ports::release(engine, container);
     if running_since(container).is_some() {
         died(engine, container, KILLED);

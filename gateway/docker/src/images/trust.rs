@@ -7,6 +7,7 @@ use http::StatusCode;
 
 use super::catalog::Image;
 use crate::{
+    binds,
     container::Container,
     engine::Engine,
     error::{Error, Result},
@@ -34,11 +35,11 @@ impl ChosenBy {
         }
     }
 
-    /// Refuses a container with access to its node, unless the caller has chosen its image.
+    /// Refuses a container with access to its node or to the caller's files, unless they have chosen its image.
     pub(crate) async fn check(&self, engine: &Engine, container: &Container) -> Result<()> {
         let is_allowed = match self {
             Self::Id => true,
-            _ if !reaches_node(container) => true,
+            _ if !reaches_node(container) && !binds::are_used(&container.pod) => true,
             Self::User(user) => engine.client.who_am_i().boxed().await?.username == *user,
             Self::Unknown => false,
         };
@@ -46,7 +47,7 @@ impl ChosenBy {
             return Ok(());
         }
         let message = format!(
-            "the container has access to its node, and the image {} was not named by your Docker client: \
+            "the container has access to its node or to your files, and the image {} was not named by your Docker client: \
              pull or build it again or, if you trust it, use its id {}",
             container.image(),
             container.image_id

@@ -1,6 +1,7 @@
 //! Uploads the files of a tar archive to a node as they arrive. Nothing is written locally.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     io::{self, BufRead, BufReader, Read},
 };
@@ -31,6 +32,7 @@ const KEPT_BYTES_MAX: usize = 32 << 20;
 const ENTRIES_MAX: usize = 1_000_000;
 const QUEUED_MAX: usize = 8;
 const LINKS_MAX: usize = 8;
+const BLOCK_BYTES: usize = 512;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 enum Content {
@@ -184,9 +186,11 @@ fn read_entries(source: impl Read, sender: &Sender) -> io::Result<()> {
     let path = |name: &str| {
         clean(name).ok_or_else(|| io::Error::other(format!("{name} is outside of it")))
     };
-    let mut archive = tar::Archive::new(source);
+    let is_in_file = Cell::new(false);
+    let mut archive = tar::Archive::new(Padded { source, offset: 0, is_in_file: &is_in_file });
     for file in archive.entries()? {
         let mut file = file?;
+        is_in_file.set(true);
         let target = text(&file.link_name_bytes().unwrap_or_default())?;
         let mut entry = v1::ContextEntry {
             path: path(&text(&file.path_bytes())?)?,
@@ -207,9 +211,29 @@ fn read_entries(source: impl Read, sender: &Sender) -> io::Result<()> {
             }
             _ => {}
         }
+        is_in_file.set(false);
     }
     // The checksum of gzip follows the last entry.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map(drop)
+}
+
+/// Adds the padding of the last entry, which the docker CLI omits. A truncated file stays an error.
+struct Padded<'a, R> {
+    source: R,
+    offset: usize,
+    is_in_file: &'a Cell<bool>,
+}
+
+impl<R: Read> Read for Padded<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut length = self.source.read(buffer)?;
+        if length == 0 && !self.is_in_file.get() {
+            length = buffer.len().min((BLOCK_BYTES - self.offset) % BLOCK_BYTES);
+            buffer[..length].fill(0);
+        }
+        self.offset = (self.offset + length) % BLOCK_BYTES;
+        Ok(length)
+    }
 }
 
 fn send_file(
@@ -247,4 +271,22 @@ pub(super) fn clean(path: &str) -> Option<String> {
         }
     }
     Some(parts.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_may_end_in_the_padding_of_a_file_but_not_in_its_content() {
+        let mut builder = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_size(4);
+        builder.append_data(&mut header, "file", &b"text"[..]).unwrap();
+        let archive = builder.into_inner().unwrap();
+        for (length, is_valid) in [(100, false), (515, false), (516, true), (600, true)] {
+            let (sender, _entries) = mpsc::channel(1);
+            assert_eq!(read_body(&archive[..length], sender).is_ok(), is_valid, "{length}");
+        }
+    }
 }

@@ -77,14 +77,8 @@ impl Network {
                 ));
             }
         }
-        let unsupported = [
-            "IPAM.Config",
-            "IPAM.Options",
-            "EnableIPv6",
-            "Ingress",
-            "ConfigOnly",
-            "ConfigFrom.Network",
-        ];
+        let unsupported =
+            ["IPAM.Options", "EnableIPv6", "Ingress", "ConfigOnly", "ConfigFrom.Network"];
         if let Some(name) = unsupported.into_iter().find(|name| request::is_set(field(name))) {
             return Err(Error::unsupported(name, USE_NAMES));
         }

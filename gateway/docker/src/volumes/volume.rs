@@ -1,7 +1,7 @@
 //! A PersistentVolumeClaim as a Docker volume. Claims that this API has not created are not volumes,
 //! so `docker volume prune` cannot delete them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use boss_client::{
     Api, DeleteOptions, Error as ApiError,
@@ -134,6 +134,21 @@ impl Volume {
         let api = api(engine);
         let claims = Box::pin(api.list_by(&api.query().labels(API_LABEL.0))).await?.items;
         Ok(claims.into_iter().filter_map(|claim| Self::of(claim.metadata?)).collect())
+    }
+
+    /// Returns the nodes of the volumes that have this label.
+    pub(crate) async fn nodes_with(
+        engine: &Engine,
+        label: &str,
+        value: &str,
+    ) -> Result<BTreeSet<String>> {
+        let api = api(engine);
+        let claims = Box::pin(api.list_by(&api.query().labels(API_LABEL.0))).await?.items;
+        let node = |claim: v1::PersistentVolumeClaim| {
+            Self::of(claim.metadata?)?.settings.labels.get(label).filter(|own| *own == value)?;
+            Some(claim.status?.node_name).filter(|node| !node.is_empty())
+        };
+        Ok(claims.into_iter().filter_map(node).collect())
     }
 
     pub(crate) async fn delete(&self, engine: &Engine) -> Result<()> {

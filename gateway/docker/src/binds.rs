@@ -1,0 +1,204 @@
+//! Synchronized bind mounts, for containers that cannot have a `hostPath`. A directory is copied into
+//! an `emptyDir` volume and a file into the container, and changes are copied both ways.
+//!
+//! Anyone in the namespace can write a pod, so what to copy is recorded on this machine.
+
+mod local;
+mod mirror;
+mod plan;
+mod remote;
+mod task;
+mod watcher;
+
+use std::{
+    collections::HashMap,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use boss_base::files;
+use boss_client::sandbox;
+use boss_proto::{lifetime::sandbox_uid, v1};
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use self::{local::Local, task::Request};
+use crate::{
+    container::Container,
+    engine::Engine,
+    error::{Error, Result},
+    ids,
+};
+
+/// The volume of all directories. Each is a subPath that is named after its index.
+const VOLUME: &str = "synchronized-mounts";
+/// Where the container also has the whole volume, because its own mounts may be read-only.
+const VOLUME_PATH: &str = "/.boss-mounts";
+/// The limits for the files of one mount when its container is created.
+const ENTRIES_MAX: usize = 100_000;
+const BYTES_MAX: u64 = 10 << 30;
+
+/// One bind mount of a container.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Bind {
+    /// The canonical path on this machine.
+    source: PathBuf,
+    target: String,
+    is_file: bool,
+    read_only: bool,
+}
+
+/// How a request finds what the container has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Changes {
+    /// Those that the node has reported, if the container is running.
+    Reported,
+    /// By listing all files. No event reports a write to a mapped file.
+    All,
+}
+
+/// The reason why a file or a mount could not be synchronized.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("on this machine: {0}")]
+    Local(#[from] io::Error),
+    #[error("in the container: {0}")]
+    Remote(#[from] sandbox::Error),
+}
+
+/// The tasks that synchronize, by the path of their record.
+#[derive(Default)]
+pub(crate) struct Shared(Mutex<HashMap<PathBuf, mpsc::UnboundedSender<Request>>>);
+
+impl Bind {
+    /// Checks that the source can be copied. `create` makes a missing one a directory. Blocks.
+    pub(crate) fn new(source: &str, target: &str, read_only: bool, create: bool) -> Result<Self> {
+        let refusal = |problem: &dyn std::fmt::Display| {
+            Error::invalid(format!("cannot synchronize the bind mount of {source}: {problem}"))
+        };
+        if create && !Path::new(source).exists() {
+            fs::create_dir_all(source).map_err(|error| refusal(&error))?;
+        }
+        let source = fs::canonicalize(source).map_err(|error| refusal(&error))?;
+        let is_special = ["/dev", "/proc", "/sys"].iter().any(|dir| source.starts_with(dir));
+        if is_special || !(source.is_dir() || source.is_file()) {
+            return Err(refusal(
+                &"only files and directories can be copied to a node: remove the mount",
+            ));
+        }
+        let bind = Self { is_file: source.is_file(), source, target: target.to_owned(), read_only };
+        let local = Local::new(&bind);
+        let tree = local.scan(&[local.top()], &|_, _| ()).map_err(|error| refusal(&error))?;
+        if tree.values().map(plan::Entry::bytes).sum::<u64>() > BYTES_MAX {
+            let limit = BYTES_MAX >> 30;
+            return Err(refusal(&format!("it has more than {limit} GiB: mount a part of it")));
+        }
+        Ok(bind)
+    }
+}
+
+/// Adds the volume of these mounts to a new pod.
+pub(crate) fn add_to_pod(spec: &mut v1::PodSpec, binds: &[Bind]) {
+    let empty_dir = Some(v1::EmptyDirVolume::default());
+    spec.volumes.push(v1::Volume { name: VOLUME.to_owned(), empty_dir, ..Default::default() });
+    let mount = |path: &str, sub_path, read_only| v1::VolumeMount {
+        name: VOLUME.to_owned(),
+        mount_path: path.to_owned(),
+        sub_path,
+        read_only,
+        ..Default::default()
+    };
+    let Some(main) = spec.containers.first_mut() else { return };
+    main.volume_mounts.push(mount(VOLUME_PATH, String::new(), false));
+    for (index, bind) in binds.iter().enumerate().filter(|(_, bind)| !bind.is_file) {
+        main.volume_mounts.push(mount(&bind.target, index.to_string(), bind.read_only));
+    }
+}
+
+/// Whether the pod's bind mounts are synchronized.
+pub(crate) fn are_used(pod: &v1::Pod) -> bool {
+    pod.spec.iter().flat_map(|spec| &spec.volumes).any(|volume| volume.name == VOLUME)
+}
+
+/// Records the mounts of a pod that this process has created.
+pub(crate) fn record(engine: &Engine, pod: &v1::Pod, binds: &[Bind]) -> Result<()> {
+    let write = || {
+        files::create_private_directory(&engine.state_dir)?;
+        files::write_atomic(&record_path(engine, pod), &serde_json::to_vec(binds)?, files::PRIVATE)
+    };
+    write().map_err(|error| {
+        Error::internal(format!("cannot write to {}: {error}", engine.state_dir.display()))
+    })
+}
+
+/// Whether the container has no such mounts, or those of this machine and user.
+pub(crate) fn are_available(engine: &Engine, container: &Container) -> bool {
+    !are_used(&container.pod) || record_path(engine, &container.pod).exists()
+}
+
+/// Forgets the mounts of a removed container.
+pub(crate) fn forget(engine: &Engine, container: &Container) {
+    if are_used(&container.pod) {
+        let path = record_path(engine, &container.pod);
+        engine.binds.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&path);
+        let _ = fs::remove_file(path);
+    }
+}
+
+/// Keeps the mounts of a running container synchronized in the background.
+pub(crate) fn follow(engine: &Engine, container: &Container) {
+    drop(request(engine, container, Changes::Reported));
+}
+
+/// Returns when both sides have the changes that were made before this call.
+pub(crate) async fn flush(engine: &Engine, container: &Container, changes: Changes) -> Result<()> {
+    // A task may end just as it gets the request.
+    while let Some(reply) = request(engine, container, changes) {
+        if let Ok(result) = reply.await {
+            return result;
+        }
+    }
+    Ok(())
+}
+
+/// Sends a request to the container's task, which is started if necessary. Returns `None` if this
+/// process has nothing to synchronize.
+fn request(
+    engine: &Engine,
+    container: &Container,
+    changes: Changes,
+) -> Option<oneshot::Receiver<Result<()>>> {
+    if !are_used(&container.pod) || engine.tasks.token().is_cancelled() {
+        return None;
+    }
+    let path = record_path(engine, &container.pod);
+    let mut tasks = engine.binds.0.lock().unwrap_or_else(PoisonError::into_inner);
+    tasks.retain(|_, task| !task.is_closed());
+    if !tasks.contains_key(&path) {
+        let lock = File::open(&path).ok()?;
+        // Another `bossctl serve` of this user may be doing it.
+        flock(&lock, FlockOperation::NonBlockingLockExclusive).ok()?;
+        let binds = serde_json::from_reader(io::BufReader::new(&lock)).ok()?;
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let (owner, container) = (Arc::clone(engine), container.clone());
+        engine.spawn("docker bind mounts", async move {
+            Box::pin(task::run(&owner, &container, binds, &mut requests)).await;
+            // The next task starts as soon as the channel is closed.
+            drop(lock);
+            drop(requests);
+        });
+        tasks.insert(path.clone(), sender);
+    }
+    let (reply, result) = oneshot::channel();
+    let _ = tasks.get(&path)?.send(Request { changes, reply });
+    Some(result)
+}
+
+/// The name comes from the UID, which no user can choose.
+fn record_path(engine: &Engine, pod: &v1::Pod) -> PathBuf {
+    engine.state_dir.join(format!("mounts-{}.json", ids::hash(sandbox_uid(pod))))
+}

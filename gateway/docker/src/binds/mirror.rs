@@ -1,0 +1,450 @@
+//! Synchronizes one mount: scans what has changed on either side, and carries out the plan.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
+
+use boss_client::sandbox::{Error, Files};
+use futures_util::{StreamExt, future::try_join_all, stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{
+    Bind, Failure,
+    local::Local,
+    plan::{self, Action, Base, Entry, Tree, ancestors, below},
+    remote::Remote,
+    watcher::Watcher,
+};
+use crate::{container::Container, engine::Engine, events};
+
+/// With more changed paths than this, the whole mount is scanned.
+const CHANGED_PATHS_MAX: usize = 32;
+const CONCURRENT_DOWNLOADS: usize = 8;
+/// A conflict or a changed type needs a second round. Later changes wait for the next call.
+const ROUNDS_MAX: usize = 3;
+
+type Actions = BTreeMap<String, Action>;
+
+pub(super) struct Mirror<'a> {
+    engine: &'a Engine,
+    container: &'a Container,
+    index: usize,
+    bind: Bind,
+    /// The paths at which files are mounted. Each has a mirror of its own.
+    excluded: Vec<String>,
+    local: Arc<Local>,
+    remote: Remote,
+    watcher: Arc<Watcher>,
+    base: Base,
+    /// The file that holds the base in the volume, once this has written it.
+    base_entry: Option<Entry>,
+    is_saved: bool,
+    changed: BTreeSet<String>,
+}
+
+impl<'a> Mirror<'a> {
+    pub(super) fn new(
+        (engine, container): (&'a Engine, &'a Container),
+        (binds, index): (&[Bind], usize),
+        files: Files,
+        watcher: Arc<Watcher>,
+    ) -> Self {
+        let bind = binds[index].clone();
+        let prefix = format!("{}/", bind.target);
+        let mounted = binds.iter().filter(|other| other.is_file);
+        let excluded =
+            mounted.filter_map(|file| file.target.strip_prefix(&prefix)).map(str::to_owned);
+        let local = Arc::new(Local::new(&bind));
+        Self {
+            engine,
+            container,
+            index,
+            excluded: excluded.collect(),
+            changed: [local.top()].into(),
+            local,
+            remote: Remote::new(files, index, &bind),
+            bind,
+            watcher,
+            base: Base::new(),
+            base_entry: None,
+            is_saved: true,
+        }
+    }
+
+    /// Whether the node reports the container's changes that must be copied.
+    pub(super) fn is_watched(&self) -> bool {
+        !self.bind.is_file || self.bind.read_only
+    }
+
+    pub(super) fn mark_changed(&mut self, path: String) {
+        if self.changed.len() >= CHANGED_PATHS_MAX {
+            self.mark_all_changed();
+        } else if !self.changed.contains("") && (!self.bind.is_file || path == self.local.top()) {
+            self.changed.insert(path);
+        }
+    }
+
+    pub(super) fn mark_all_changed(&mut self) {
+        self.changed = [self.local.top()].into();
+    }
+
+    /// Synchronizes the paths that are marked as changed.
+    pub(super) async fn synchronize(&mut self) -> Result<(), String> {
+        for _ in 0..ROUNDS_MAX {
+            if self.changed.is_empty() {
+                break;
+            }
+            if let Err(failure) = Box::pin(self.round()).await {
+                self.mark_all_changed();
+                return Err(format!("cannot synchronize {}: {failure}", self.bind.target));
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of entries that [`Self::save`] would write.
+    pub(super) fn unsaved_entries(&self) -> Option<usize> {
+        (!self.is_saved).then_some(self.base.len())
+    }
+
+    /// Writes the base into the volume, for the next task.
+    pub(super) async fn save(&mut self) -> Result<(), Error> {
+        if !self.is_saved && self.has_same_volume().await? {
+            self.base_entry = self.remote.save_base(&self.base).await?;
+            self.is_saved = true;
+        }
+        Ok(())
+    }
+
+    /// If the volume was lost or restored, prepares to start again from what it holds.
+    async fn has_same_volume(&mut self) -> Result<bool, Error> {
+        let is_same =
+            self.base_entry.is_some() && self.remote.base_entry().await? == self.base_entry;
+        if !is_same {
+            (self.base_entry, self.is_saved) = (None, true);
+            self.mark_all_changed();
+        }
+        Ok(is_same)
+    }
+
+    async fn round(&mut self) -> Result<(), Failure> {
+        if self.base_entry.is_none() {
+            self.base = self.remote.load_base().await?;
+            self.base_entry = self.remote.base_entry().await?;
+            if self.base.is_empty() {
+                self.base_entry = self.remote.save_base(&self.base).await?;
+            }
+        }
+        let scope = plan::scope(&self.base, &std::mem::take(&mut self.changed));
+        let (local, mut remote) = Box::pin(self.scan(&scope)).await?;
+        if self.bind.is_file && !self.prepare_file(&local, &mut remote) {
+            return Ok(());
+        }
+        let actions = plan::plan(&self.base, &scope, (&local, &remote), self.bind.read_only);
+        let writes_here =
+            |action: &Action| matches!(action, Action::Download | Action::RemoveLocal);
+        if actions.is_empty()
+            || (actions.values().any(writes_here) && !self.has_same_volume().await?)
+        {
+            return Ok(());
+        }
+        self.is_saved = false;
+        for path in with(&actions, Action::Record) {
+            self.record(path, local.get(path).cloned().zip(remote.get(path).cloned()));
+        }
+        Box::pin(self.resolve_conflicts(&actions, &local, &remote)).await?;
+        Box::pin(self.find_renamed(&actions)).await?;
+        Box::pin(self.remove_local(&actions, &local, &remote)).await?;
+        Box::pin(self.remove_remote(&actions)).await?;
+        let downloads = with(&actions, Action::Download);
+        let downloads =
+            downloads.map(|path| (path.clone(), local.get(path).cloned(), remote[path].clone()));
+        Box::pin(self.download_all(downloads.collect())).await?;
+        let uploads =
+            with(&actions, Action::Upload).map(|path| (path.clone(), local[path].clone()));
+        Box::pin(self.upload(uploads.collect())).await
+    }
+
+    /// A few files that were edited in place keep their inode in the container too.
+    async fn upload(&mut self, mut entries: Tree) -> Result<(), Failure> {
+        if self.bind.is_file && !entries.is_empty() {
+            self.base.extend(self.remote.overwrite(&self.local, &self.local.top()).await?);
+            return Ok(());
+        }
+        let is_edited = |(path, entry): &(&String, &Entry)| {
+            self.base.get(*path).is_some_and(|(old, _)| old.has_inode_of(entry))
+        };
+        let edited = entries.iter().filter(is_edited).take(CHANGED_PATHS_MAX);
+        for path in edited.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
+            // A running program cannot be overwritten, but it can be replaced.
+            if let Ok(written) = self.remote.overwrite(&self.local, &path).await {
+                self.base.extend(written);
+                entries.remove(&path);
+            }
+        }
+        if !entries.is_empty() {
+            self.base.extend(self.remote.upload(&self.local, entries).await?);
+        }
+        Ok(())
+    }
+
+    async fn scan(&self, scope: &[String]) -> Result<(Tree, Tree), Failure> {
+        let (watcher, index, paths) = (Arc::clone(&self.watcher), self.index, scope.to_vec());
+        let local = self
+            .blocking(move |local| local.scan(&paths, &|dir, path| watcher.add(index, dir, path)));
+        let remote = try_join_all(scope.iter().map(|top| self.remote.scan(top)));
+        let (local, remote) = tokio::join!(local, remote);
+        let (mut local, mut remote) = (local?, remote?.into_iter().flatten().collect::<Tree>());
+        for path in &self.excluded {
+            local.remove(path);
+            remote.remove(path);
+        }
+        Ok((local, remote))
+    }
+
+    /// A mounted file is never removed on either side, and replaces that of the image, which is older
+    /// than any upload. Returns whether there is a file to synchronize.
+    fn prepare_file(&mut self, local: &Tree, remote: &mut Tree) -> bool {
+        let name = self.local.top();
+        let is_ours = match (self.base.get(&name), remote.get(&name)) {
+            (Some((_, Entry::File(uploaded))), Some(Entry::File(now))) => {
+                now.modified >= uploaded.modified
+            }
+            _ => false,
+        };
+        self.base.retain(|path, _| is_ours && *path == name);
+        remote.retain(|_, _| is_ours);
+        matches!(local.get(&name), Some(Entry::File(_)))
+    }
+
+    /// Gives the container's version another name, unless the contents are equal. The next round
+    /// copies both.
+    async fn resolve_conflicts(
+        &mut self,
+        actions: &Actions,
+        local: &Tree,
+        remote: &Tree,
+    ) -> Result<(), Failure> {
+        for path in with(actions, Action::Conflict) {
+            let sides = (local[path].clone(), remote[path].clone());
+            if matches!(&sides, (Entry::File(here), Entry::File(there)) if here.size == there.size)
+                && self.tolerate(path, self.has_equal_content(path).await)? == Some(true)
+            {
+                self.record(path, Some(sides));
+                continue;
+            }
+            let suffix = format!(".conflict-{:06x}", self.engine.clock.random_u64() >> 40);
+            let from = self.remote.path(path);
+            let renamed = self.remote.files().rename(&from, &format!("{from}{suffix}")).await;
+            if self.tolerate(path, renamed.map_err(Failure::from))?.is_some() {
+                let problem = format!(
+                    "both sides have changed it; the container's version ends with {suffix}"
+                );
+                self.report("conflict", path, &problem);
+                self.forget_tree(path);
+                self.mark_changed(format!("{path}{suffix}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Files with the same size and time cannot be told apart in a listing, so one that seems
+    /// deleted may have been renamed over another.
+    async fn find_renamed(&mut self, actions: &Actions) -> Result<(), Failure> {
+        let removed = with(actions, Action::RemoveLocal).filter_map(|path| self.base.get(path));
+        let versions: BTreeSet<&Entry> =
+            removed.map(|(_, there)| there).filter(|there| there.bytes() > 0).collect();
+        let mut replaced = Vec::new();
+        for (path, (here, there)) in self.base.iter().filter(|_| !versions.is_empty()) {
+            if versions.contains(there)
+                && !actions.contains_key(path)
+                && self.tolerate(path, self.has_equal_content(path).await)? == Some(false)
+            {
+                replaced.push((path.clone(), Some(here.clone()), there.clone()));
+            }
+        }
+        self.download_all(replaced).await
+    }
+
+    async fn remove_local(
+        &mut self,
+        actions: &Actions,
+        local: &Tree,
+        remote: &Tree,
+    ) -> Result<(), Failure> {
+        for top in outermost(actions, Action::RemoveLocal) {
+            let confirmed = self.remote.entry(top).await.map_err(Failure::from);
+            if self.tolerate(top, confirmed)?.is_none_or(|now| now.as_ref() != remote.get(top)) {
+                continue;
+            }
+            let entries: Vec<_> =
+                below(local, top).map(|path| (path.clone(), local[path].clone())).collect();
+            let removed = self.blocking(move |local| {
+                entries.iter().rev().try_for_each(|(path, entry)| local.remove(path, entry))
+            });
+            self.tolerate(top, removed.await.map_err(Failure::from))?;
+            self.forget_tree(top);
+        }
+        Ok(())
+    }
+
+    async fn remove_remote(&mut self, actions: &Actions) -> Result<(), Failure> {
+        for top in outermost(actions, Action::RemoveRemote) {
+            let removed = self.remote.files().remove(&self.remote.path(top), true).await;
+            if self.tolerate(top, removed.map_err(Failure::from))?.is_some() {
+                self.forget_tree(top);
+            }
+        }
+        Ok(())
+    }
+
+    /// Each download has its path, the scanned local entry and the remote one.
+    async fn download_all(
+        &mut self,
+        downloads: Vec<(String, Option<Entry>, Entry)>,
+    ) -> Result<(), Failure> {
+        let mirror = &*self;
+        let download = |(path, here, there): (String, Option<Entry>, Entry)| async move {
+            let result = Box::pin(mirror.download(&path, here, &there)).await;
+            (path, there, result)
+        };
+        let results: Vec<_> = stream::iter(downloads)
+            .map(download)
+            .buffer_unordered(CONCURRENT_DOWNLOADS)
+            .collect()
+            .await;
+        let mut outcome = Ok(());
+        for (path, there, result) in results {
+            match self.tolerate(&path, result) {
+                Ok(Some(Some(here))) => self.record(&path, Some((here, there))),
+                Ok(Some(None)) => self.mark_changed(path),
+                Ok(None) => {}
+                Err(failure) => outcome = Err(failure),
+            }
+        }
+        outcome
+    }
+
+    /// Returns the new local entry, or `None` if the old one has changed meanwhile.
+    async fn download(
+        &self,
+        path: &str,
+        here: Option<Entry>,
+        there: &Entry,
+    ) -> Result<Option<Entry>, Failure> {
+        let (owned, unique) = (path.to_owned(), self.engine.clock.random_u64());
+        let staged = match there.clone() {
+            Entry::Directory => {
+                let mode = self.remote.files().stat(&self.remote.path(path)).await?.mode;
+                self.blocking(move |local| local.make_dir(&owned, mode)).await?;
+                return Ok(Some(Entry::Directory));
+            }
+            Entry::Symlink(target) => {
+                self.blocking(move |local| local.stage_link(&owned, &target, unique)).await?
+            }
+            Entry::File(version) => {
+                let mut reader = self.remote.files().open(&self.remote.path(path), 0, None).await?;
+                let (staged, file) = self
+                    .blocking(move |local| local.stage_file(&owned, version.mode, unique))
+                    .await?;
+                let mut file = tokio::fs::File::from_std(file);
+                while let Some(chunk) = reader.next().await? {
+                    file.write_all(&chunk).await?;
+                }
+                file.flush().await?;
+                staged
+            }
+        };
+        Ok(self.blocking(move |_| staged.commit(here.as_ref())).await?)
+    }
+
+    async fn has_equal_content(&self, path: &str) -> Result<bool, Failure> {
+        let owned = path.to_owned();
+        let (file, version) = self.blocking(move |local| local.open(&owned)).await?;
+        let (mut file, mut remaining) = (tokio::fs::File::from_std(file), version.size);
+        let mut reader =
+            Box::pin(self.remote.files().open(&self.remote.path(path), 0, None)).await?;
+        while let Some(chunk) = reader.next().await? {
+            let mut own = vec![0; chunk.len()];
+            if file.read_exact(&mut own).await.is_err() || own != chunk {
+                return Ok(false);
+            }
+            remaining = remaining.saturating_sub(chunk.len() as u64);
+        }
+        Ok(remaining == 0)
+    }
+
+    fn record(&mut self, path: &str, sides: Option<(Entry, Entry)>) {
+        match sides {
+            Some(sides) => self.base.insert(path.to_owned(), sides),
+            None => self.base.remove(path),
+        };
+    }
+
+    /// Makes the next round copy whatever either side still has of a tree.
+    fn forget_tree(&mut self, top: &str) {
+        for path in below(&self.base, top).cloned().collect::<Vec<_>>() {
+            self.base.remove(&path);
+        }
+        self.mark_changed(top.to_owned());
+    }
+
+    /// Reports the failure of a single file and returns `None`, so that it does not stop the others.
+    fn tolerate<T>(&self, path: &str, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+        use io::ErrorKind::{NotFound, QuotaExceeded, StorageFull};
+        let failure = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(failure) => failure,
+        };
+        match &failure {
+            // It has changed since the scan, and has an event of its own.
+            Failure::Remote(
+                Error::FileNotFound(_) | Error::NotADirectory(_) | Error::IsADirectory(_),
+            ) => {}
+            Failure::Local(error) if error.kind() == NotFound => {}
+            Failure::Local(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+                return Err(failure);
+            }
+            Failure::Local(_)
+            | Failure::Remote(Error::FilePermissionDenied(_) | Error::DirectoryNotEmpty(_)) => {
+                self.report("sync_error", path, &failure.to_string());
+            }
+            Failure::Remote(_) => return Err(failure),
+        }
+        Ok(None)
+    }
+
+    fn report(&self, action: &str, path: &str, problem: &str) {
+        let target = &self.bind.target;
+        let path = if self.bind.is_file { target.clone() } else { format!("{target}/{path}") };
+        self.engine.warn_about(self.container, format_args!("{path}: {problem}"));
+        events::container(
+            self.engine,
+            self.container,
+            action,
+            &[("path", &path), ("message", problem)],
+        );
+    }
+
+    fn blocking<T: Send + 'static, F: FnOnce(&Local) -> io::Result<T> + Send + 'static>(
+        &self,
+        work: F,
+    ) -> impl Future<Output = io::Result<T>> + use<T, F> {
+        let local = Arc::clone(&self.local);
+        let task = tokio::task::spawn_blocking(move || work(&local));
+        async { task.await.map_err(io::Error::other)? }
+    }
+}
+
+fn with(actions: &Actions, wanted: Action) -> impl Iterator<Item = &String> {
+    actions.iter().filter(move |(_, action)| **action == wanted).map(|(path, _)| path)
+}
+
+/// Returns the paths with this action whose parent has another.
+fn outermost(actions: &Actions, wanted: Action) -> Vec<&String> {
+    let has_other_parent =
+        |path: &&String| ancestors(path).next().is_none_or(|dir| actions.get(dir) != Some(&wanted));
+    with(actions, wanted).filter(has_other_parent).collect()
+}
