@@ -287,8 +287,8 @@ async fn owners_out_of_scope_are_rejected_and_finalizers_block_deletion() {
     };
     let info = check_reason(create(&mut registry, owned("ServiceAccount")).await, "INVALID");
     assert_eq!(info.field, "metadata.ownerReferences[0].uid");
-    let info = check_reason(create(&mut registry, owned("Namespace")).await, "INVALID");
-    assert_eq!(info.field, "metadata.ownerReferences[0].kind");
+    // As in Kubernetes, a cluster-scoped object may name a namespaced owner, without effect.
+    create(&mut registry, owned("Namespace")).await.unwrap();
 
     let account = object(
         "kind: ServiceAccount\nmetadata: {name: held, finalizers: [example.com/a, example.com/b]}",

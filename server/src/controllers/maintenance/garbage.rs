@@ -557,6 +557,15 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_scoped_object_with_a_namespaced_owner_is_never_collected() {
+        let mut metadata = map("child", "gone").metadata;
+        metadata.iter_mut().for_each(|metadata| metadata.namespace.clear());
+        let object = Some(Namespace { metadata, ..Namespace::default() }.into_object());
+        let view = view_after(&owner_with_dependents(0), Action::Create(Create { object }));
+        assert_eq!(steps(&view, Revision::ZERO), (1, 0));
+    }
+
+    #[test]
     fn a_secret_is_transferred_only_to_a_successor_that_uses_it() {
         let proxy = v1::UpstreamProxy { secret_name: "used".to_owned(), ..Default::default() };
         let network = Some(v1::Network { proxy: Some(proxy), ..Default::default() });
