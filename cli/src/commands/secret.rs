@@ -94,6 +94,11 @@ async fn create(args: &args::CreateSecret, session: &Session) -> Result<Exit, Fa
 }
 
 fn values(args: &args::CreateSecret) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
+    // A merge patch without values would delete those that the Secret has.
+    if args.replace && args.from_file.is_empty() && args.from_stdin.is_none() {
+        let problem = "no key is named: add --from-file or --from-stdin";
+        return Err(Failure::bad_input("cannot use --replace", problem));
+    }
     let invalid = |problem: String| Failure::bad_input("cannot read the values", problem);
     let mut values = BTreeMap::new();
     for (key, path) in args.files() {
@@ -221,6 +226,18 @@ mod tests {
         fs::write(&file, "something else\n").unwrap();
         assert_eq!(new_key(&file).unwrap_err().exit, Exit::BadInput);
         assert_eq!(fs::read_to_string(&file).unwrap(), "something else\n");
+    }
+
+    #[test]
+    fn a_replacement_without_values_is_refused() {
+        let args = args::CreateSecret {
+            name: "db".to_owned(),
+            kind: "Opaque".to_owned(),
+            from_file: Vec::new(),
+            from_stdin: None,
+            replace: true,
+        };
+        assert_eq!(values(&args).err().map(|failure| failure.exit), Some(Exit::BadInput));
     }
 
     #[test]
