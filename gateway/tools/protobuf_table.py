@@ -11,10 +11,11 @@ import re
 import sys
 
 CORE_KINDS = "ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolumeClaim Pod ResourceQuota Secret Service ServiceAccount"
+ADMISSION_KINDS = "MutatingWebhookConfiguration ValidatingAdmissionPolicy ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration"
 # apiVersion: its directory, and the kinds that clients may send.
 ROOTS = {
     "v1": ("core/v1", CORE_KINDS),
-    "admissionregistration.k8s.io/v1": ("admissionregistration/v1", "MutatingWebhookConfiguration ValidatingWebhookConfiguration"),
+    "admissionregistration.k8s.io/v1": ("admissionregistration/v1", ADMISSION_KINDS),
     "apiextensions.k8s.io/v1": (None, "CustomResourceDefinition JSONSchemaProps"),
     "apiregistration.k8s.io/v1": (None, "APIService"),
     "apps/v1": ("apps/v1", "ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet"),

@@ -107,6 +107,8 @@ if let Some(parameters) = &mut class.spec.get_or_insert_default().parameters { s
         Some(Body::ValidatingWebhookConfiguration(configuration)) => {
             configuration.webhooks.iter_mut().for_each(webhooks::fill_validating);
         }
+        Some(Body::ValidatingAdmissionPolicy(policy)) => webhooks::fill_policy(policy),
+        Some(Body::ValidatingAdmissionPolicyBinding(binding)) => webhooks::fill_binding(binding),
         Some(Body::ApiService(api)) => webhooks::fill_api_service(api),
         Some(Body::PriorityClass(class)) => {
             set_if_empty(&mut class.preemption_policy, "PreemptLowerPriority");

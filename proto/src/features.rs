@@ -129,6 +129,8 @@ words! {
         EgressDeny = "network.deny",
         /// Network groups and their DNS aliases.
         NetworkGroups = "network.groups",
+        /// Sharing a network namespace between pods.
+        SharedNetwork = "network.owner",
         /// Changing the network rules of a bound pod, and reading its egress log.
         NetworkUpdate = "network.update",
         /// Credentials that the node adds to requests.
@@ -351,7 +353,8 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         ttl_seconds_after_finished,
         priority_class_name,
         on_partition,
-        // These four only concern the scheduler.
+        // These five only concern the scheduler.
+        scheduling_gates: _,
         scheduler_name: _,
         topology_spread_constraints: _,
         priority: _,
@@ -394,6 +397,11 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         (limits_egress, Feature::Egress, "spec.network.egress"),
         (denies_egress, Feature::EgressDeny, "spec.network.deny"),
         (has_groups, Feature::NetworkGroups, "spec.network.groups"),
+        (
+            crate::shared_network::owner(spec).is_some(),
+            Feature::SharedNetwork,
+            "spec.network.owner",
+        ),
         (
             !crate::credentials::of(spec).is_empty(),
             Feature::Credentials,

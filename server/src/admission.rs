@@ -32,6 +32,7 @@ mod names;
 mod network_change;
 pub(crate) mod network_encryption;
 mod network_policies;
+mod node_name;
 mod node_restriction;
 mod owners;
 pub(crate) mod phases;
@@ -51,6 +52,7 @@ mod sandbox_access;
 mod secrets;
 mod selector_overlap;
 mod services;
+pub(crate) mod shared_network;
 mod snapshots;
 mod storage;
 mod storage_snapshots;
@@ -160,7 +162,7 @@ pub fn warnings(operation: &Operation) -> Vec<String> {
         .filter(|finding| finding.result == "warned");
     warned
         .map(|finding| {
-            if finding.policy.starts_with(webhooks::SOURCE_PREFIX) {
+            if webhooks::is_source(&finding.policy) {
                 finding.message.clone()
             } else {
                 format!("policy {}: {}", finding.policy, finding.message)

@@ -42,11 +42,12 @@ use crate::{
     controllers::{
         maintenance::{
             bootstrap::Bootstrap, credential_ca::CredentialCa, definitions::Definitions,
-            event_retention::EventRetention, garbage::GarbageCollector, leases::Leases,
-            membership::Membership, namespaces::Namespaces, node_health::NodeHealth,
-            pod_addresses::PodAddresses, revocations::Revocations,
-            role_aggregation::RoleAggregation, root_ca::RootCa, sealing::Sealing,
-            signing_keys::SigningKeys, token_secrets::TokenSecrets, usage::UsageCollector,
+            event_retention::EventRetention, garbage::GarbageCollector,
+            kubernetes_service::KubernetesService, leases::Leases, membership::Membership,
+            namespaces::Namespaces, node_health::NodeHealth, pod_addresses::PodAddresses,
+            revocations::Revocations, role_aggregation::RoleAggregation, root_ca::RootCa,
+            sealing::Sealing, signing_keys::SigningKeys, token_secrets::TokenSecrets,
+            usage::UsageCollector,
         },
         workloads::{
             autoscaler::Autoscalers,
@@ -204,6 +205,7 @@ pub fn start(parts: &ControllerDeps) {
     if let Some(authenticator) = parts.authenticator.clone() {
         let tls = authenticator.tls().clone();
         parts.spawn(&shared, |context| CredentialCa::new(context.leader, context.sealer));
+        parts.spawn(&shared, |context| KubernetesService::new(context.leader));
         parts.spawn(&shared, move |context| RootCa::new(context.leader, tls.clone()));
         parts.spawn(&shared, move |context| {
             TokenSecrets::new(context.leader, context.clock, context.sealer, authenticator.clone())

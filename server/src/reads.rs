@@ -20,10 +20,12 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_proto::{
+    api_service,
     ids::Revision,
     kind::Kind,
+    object::Resource,
     selector::{BadSelector, Selector},
-    v1,
+    v1::{self, Service},
 };
 use boss_raft::{
     Handle,
@@ -216,6 +218,20 @@ impl Reads {
         Ok((with_computed_fields(&view, record, revision), revision))
     }
 
+    /// Leaves the stored Service `default/kubernetes` out of an agent's lists and watches. Agents
+    /// of 0.4.0 would prefer it to their own route, although its status has no endpoints.
+    fn hide_api_service(&self, identity: &Identity, kind: Kind, selector: &mut Selector) {
+        if kind == Kind::Service
+            && identity.node().is_some()
+            && selector.fields.is_empty()
+            && !is_api_address_taken(&self.view())
+        {
+            let fields = format!("spec.clusterIP!={}", api_service::ADDRESS);
+            selector.fields =
+                Selector::parse(kind, "", &fields).expect("the selector is valid").fields;
+        }
+    }
+
     /// Returns the sealer that decrypts Secrets.
     pub(crate) fn sealer(&self) -> &Sealer {
         &self.0.sealer
@@ -225,6 +241,13 @@ impl Reads {
     pub fn encode_for_reader(&self, record: &Record) -> Result<Bytes, Error> {
         self.0.sealer.encode_for_reader(record).map_err(|error| Refusal::from(error).into())
     }
+}
+
+/// Whether a Service from an early release has the address of `default/kubernetes`, and keeps it.
+pub(crate) fn is_api_address_taken(view: &View) -> bool {
+    let mut services =
+        view.list(Kind::Service, None).filter_map(|record| Service::from_object(&record.object));
+    services.any(|service| api_service::has_address(service) && !api_service::is_built_in(service))
 }
 
 /// Fills in an object's computed fields, which is possible only at the view's own revision.

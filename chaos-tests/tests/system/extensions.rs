@@ -1,5 +1,5 @@
-//! Tests admission webhooks, the proxy subresources, APIServices and fast-sandbox's kinds. The
-//! scenarios are the scripts in extensions/.
+//! Tests admission webhooks and policies, job queues, the proxy subresources, APIServices and
+//! fast-sandbox's kinds. The scenarios are the scripts in extensions/.
 
 mod custom_resources;
 
@@ -13,6 +13,10 @@ use boss_chaos_tests::{
     kubernetes_clients::Clients,
     net, requirements,
 };
+
+/// The scripts and classes for policies, queues and tokens that kube-apiserver passes too.
+const SHARED: [(&str, &str); 3] =
+    [("policies.py", "Policies"), ("queues.py", "Requests"), ("in_cluster.py", "Reviews")];
 
 fn in_network_namespace(scenario: impl AsyncFnOnce() + Send + 'static) {
     if requirements::are_met(&[]) && Clients::are_installed() {
@@ -84,6 +88,26 @@ fn webhooks_proxies_and_fast_sandbox_work_with_running_pods() {
     });
 }
 
+#[test]
+fn policies_and_the_requests_of_job_queues_get_the_answers_of_kubernetes() {
+    in_network_namespace(async || {
+        let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+        for (script, class) in SHARED {
+            run(&cluster, kubeconfig(&cluster, 1).await, script, class).await;
+        }
+    });
+}
+
+#[test]
+fn gates_extended_resources_and_the_api_service_work_with_running_pods() {
+    in_network_namespace(async || {
+        let cluster = start(1, "tools/python.tar").await;
+        for (script, class) in [("queues.py", "Nodes"), ("in_cluster.py", "Pods")] {
+            run(&cluster, kubeconfig(&cluster, 1).await, script, class).await;
+        }
+    });
+}
+
 mod long {
     use boss_chaos_tests::kube::{Components, Kube};
 
@@ -96,6 +120,17 @@ mod long {
             let cluster = Cluster::prepare(Spec { servers: 1, nodes: 0, ..Spec::default() });
             let kube = Kube::start(Components::Api, &[]).await.expect("Kubernetes starts");
             run(&cluster, kube.kubeconfig(), "admission.py", "Admission").await;
+        });
+    }
+
+    #[test]
+    fn kubernetes_passes_the_same_tests_of_policies_and_job_queues() {
+        in_network_namespace(async || {
+            let cluster = Cluster::prepare(Spec { servers: 1, nodes: 0, ..Spec::default() });
+            let kube = Kube::start(Components::ControlPlane, &[]).await.expect("Kubernetes starts");
+            for (script, class) in SHARED {
+                run(&cluster, kube.kubeconfig(), script, class).await;
+            }
         });
     }
 

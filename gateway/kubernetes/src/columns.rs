@@ -51,6 +51,8 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::ResourceQuota => quota::HEADERS,
         Kind::LimitRange => quota::LIMIT_HEADERS,
         Kind::AdmissionPolicy => policy::HEADERS,
+        Kind::ValidatingAdmissionPolicy => webhook::POLICY,
+        Kind::ValidatingAdmissionPolicyBinding => webhook::BINDING,
         Kind::MutatingWebhookConfiguration | Kind::ValidatingWebhookConfiguration => {
             webhook::HEADERS
         }
@@ -103,6 +105,8 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::ResourceQuota(quota)) => quota::cells(quota, now),
         Some(Body::LimitRange(range)) => quota::limit_cells(range, now),
         Some(Body::AdmissionPolicy(policy)) => policy::cells(policy, wide, now),
+        Some(Body::ValidatingAdmissionPolicy(object)) => webhook::policy(object, now),
+        Some(Body::ValidatingAdmissionPolicyBinding(object)) => webhook::binding(object, now),
         Some(Body::MutatingWebhookConfiguration(object)) => {
             webhook::cells(object.metadata.as_ref(), &object.webhooks, now)
         }

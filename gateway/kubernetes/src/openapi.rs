@@ -16,7 +16,7 @@ use crate::{
 };
 
 const PREFIX: &str = "dev.boss.v1.";
-const GVK: &str = "x-kubernetes-group-version-kind";
+pub(crate) const GVK: &str = "x-kubernetes-group-version-kind";
 const PATCH_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
     "application/json-patch+json",
@@ -97,7 +97,14 @@ impl Document {
                 property["description"] = description.into();
             }
             add_merge_rules(message, name, &field.field_type, &mut property);
+            // Clients need this default to identify the items of a list of ports.
+            if *name == "protocol" && matches!(message.name, "ContainerPort" | "ServicePort") {
+                property["default"] = "TCP".into();
+            }
             schema["properties"][*name] = property;
+        }
+        if let Some(field) = &message.additional {
+            schema["additionalProperties"] = self.type_schema(&field.field_type);
         }
         schema
     }
@@ -138,7 +145,9 @@ fn description(message: &Message, name: &str, field: &Field) -> String {
         (Origin::Alias, _) => "An alias of another field.".to_owned(),
         (Origin::KubernetesOnly(Fate::Derived), _) => "Read-only.".to_owned(),
         (_, Some(Becomes::Refused(reason))) => format!("Refused by Boss: it {reason}."),
-        (_, Some(Becomes::WithoutEffect(_))) => "Stored, but has no effect in Boss.".to_owned(),
+        (Origin::KubernetesOnly(_), _) | (_, Some(Becomes::WithoutEffect(_))) => {
+            "Stored, but has no effect in Boss.".to_owned()
+        }
         (_, Some(Becomes::Honoured) | None) => String::new(),
     };
     format!("{note} {}", field.description).trim().to_owned()
@@ -229,7 +238,7 @@ mod tests {
         let fields = &document["components"]["schemas"]["dev.boss.v1.PodSpec"]["properties"];
         for (field, expected) in [
             ("setHostnameAsFQDN", "no effect"),
-            ("schedulingGates", "Refused"),
+            ("resourceClaims", "Refused"),
             ("sandboxClass", "extension"),
             ("dnsPolicy", "ClusterFirst"),
         ] {

@@ -89,9 +89,11 @@ impl Status {
         message: impl Into<String>,
         field: &str,
     ) -> Self {
-        let mut cause = json!({ "reason": reason, "message": message.into() });
-        if !field.is_empty() {
-            cause["field"] = field.into();
+        let mut cause = json!({ "message": message.into() });
+        for (name, value) in [("reason", reason), ("field", field)] {
+            if !value.is_empty() {
+                cause[name] = value.into();
+            }
         }
         if let Value::Array(causes) = self.details.entry("causes").or_insert(json!([])) {
             causes.push(cause);

@@ -366,6 +366,7 @@ async fn addresses_changed(changes: &mut watch::Receiver<()>, client: &Client) {
 fn merge(mut status: v1::NodeStatus, stored: Option<&v1::NodeStatus>) -> v1::NodeStatus {
     let Some(stored) = stored else { return status };
     status.conditions = stored.conditions.clone();
+    boss_proto::extended_resources::keep_advertised(stored, &mut status);
     let stored_providers = stored
         .runtime_capabilities
         .as_ref()

@@ -21,7 +21,7 @@ use boss_base::{
 };
 use boss_client::{ACCOUNT_FOLDER_VARIABLE, Client};
 use boss_proto::{
-    annotations::POPULATE_VOLUMES,
+    annotations::{DOCKER_CONTAINER, POPULATE_VOLUMES},
     ids::{NodeName, Uid},
     quantity::Amounts,
     references,
@@ -205,6 +205,9 @@ impl PodVolumes {
             Some(container) => mounts::for_container(container, &prepared, &variables)?,
             None => Vec::new(),
         };
+        if is_docker_container(pod) {
+            mounts::allow_setuid(&mut mounts, &prepared);
+        }
         if populates_volumes(pod) {
             mounts::populate(&mut mounts, &prepared);
         }
@@ -219,6 +222,8 @@ impl PodVolumes {
         if let Some(account) = implicit(ACCOUNT_VOLUME, ACCOUNT_MOUNT_PATH) {
             mounts.push(Mount { read_only: true, ..account });
             values.extend([(ACCOUNT_FOLDER_VARIABLE.to_owned(), ACCOUNT_MOUNT_PATH.to_owned())]);
+        }
+        if automounts_token(pod) {
             let api = self.0.settings.accounts.api_variables(pod).await?;
             // The container's own variables win.
             values.extend(api.into_iter().filter(|(name, _)| !variables.contains_key(name)));
@@ -441,6 +446,16 @@ fn automounts_token(pod: &v1::Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| {
         !spec.service_account_name.is_empty() && spec.automount_service_account_token != Some(false)
     })
+}
+
+/// In other classes, a volume is mounted for a process of the node.
+fn is_docker_container(pod: &v1::Pod) -> bool {
+    let class = pod.spec.as_ref().and_then(|spec| super::intent::class(spec).ok());
+    class == Some(boss_proto::intent::SandboxClass::Container)
+        && pod
+            .metadata
+            .as_ref()
+            .is_some_and(|metadata| metadata.annotations.contains_key(DOCKER_CONTAINER))
 }
 
 fn populates_volumes(pod: &v1::Pod) -> bool {

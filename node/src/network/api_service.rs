@@ -4,18 +4,17 @@
 use std::{net::SocketAddrV4, sync::Arc};
 
 use boss_proto::{
-    api_service::{ADDRESS, NAME, NAMESPACE, PORT},
+    api_service::{ADDRESS, NAME, NAMESPACE, PORT, has_address, is_built_in},
     v1::{Endpoint, ObjectMeta, Service, ServicePort, ServiceSpec, ServiceStatus},
 };
 
 /// Returns the API service followed by the stored services. A service that got this address in an
 /// earlier release keeps it, and a stored service of the same name keeps the name.
 pub(super) fn prepend(server: Option<SocketAddrV4>, stored: &[Arc<Service>]) -> Vec<Arc<Service>> {
-    let address = ADDRESS.to_string();
-    let is_free =
-        stored.iter().flat_map(|service| &service.spec).all(|spec| spec.cluster_ip != address);
+    let stored = stored.iter().filter(|service| !is_built_in(service));
+    let is_free = !stored.clone().any(|service| has_address(service));
     let api_service = server.filter(|_| is_free).map(|server| Arc::new(service(server)));
-    api_service.into_iter().chain(stored.iter().cloned()).collect()
+    api_service.into_iter().chain(stored.cloned()).collect()
 }
 
 fn service(server: SocketAddrV4) -> Service {
@@ -55,7 +54,10 @@ mod tests {
     fn a_stored_service_keeps_the_address() {
         let server = "192.0.2.1:7400".parse().unwrap();
         assert_eq!(prepend(Some(server), &[]), [Arc::new(service(server))]);
-        let stored = [Arc::new(service("192.0.2.2:80".parse().unwrap()))];
+        let mut other = service("192.0.2.2:80".parse().unwrap());
+        assert_eq!(prepend(Some(server), &[Arc::new(other.clone())]), [Arc::new(service(server))]);
+        other.metadata.get_or_insert_default().name = "web".to_owned();
+        let stored = [Arc::new(other)];
         assert_eq!(prepend(Some(server), &stored), stored);
     }
 }

@@ -155,6 +155,8 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.network.egress", Class::Harmless),
     ("spec.network.deny", Class::Harmless),
     ("spec.network.groups", Class::Harmless),
+    // Admission requires the permission to exec into the owner.
+    ("spec.network.owner", Class::Harmless),
     // The egress list and NetworkPolicies also apply to connections through the node's proxy.
     ("spec.network.credentials", Class::Harmless),
     ("spec.network.proxy", Class::Harmless),
@@ -246,6 +248,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.onPartition", Class::Harmless),
     ("spec.topologySpreadConstraints", Class::Harmless),
     ("spec.schedulerName", Class::Harmless),
+    ("spec.schedulingGates", Class::Harmless),
     // Only the servers set these fields.
     ("spec.priority", Class::Harmless),
     ("spec.preemptionPolicy", Class::Harmless),
@@ -358,7 +361,8 @@ fn check_isolation(restricted: bool, spec: &PodSpec, report: &mut Report<'_>) {
 }
 
 fn check_network(network: Option<&Network>, report: &mut Report<'_>) {
-    let Some(Network { mode, egress: _, deny: _, groups: _, credentials: _, proxy: _ }) = network
+    let Some(Network { mode, egress: _, deny: _, groups: _, credentials: _, proxy: _, owner: _ }) =
+        network
     else {
         return;
     };

@@ -5,6 +5,7 @@ pub mod budget;
 pub(crate) mod check;
 mod library;
 mod parse;
+mod scope;
 #[cfg(test)]
 mod tests;
 pub mod tree;
@@ -14,6 +15,7 @@ use cel::{Context, IdedExpr, Value as Cel};
 use serde_json::Value;
 
 pub(crate) use self::parse::Parsed;
+pub use self::scope::{ResultType, Scope};
 use self::{budget::Budget, check::Type};
 
 /// The number of steps for all rules of one object, or for one [`Expression::is_true`].

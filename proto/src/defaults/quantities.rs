@@ -36,6 +36,8 @@ pub(super) fn round(body: &mut Body) {
                     &mut item.default_request,
                 ];
                 lists.into_iter().flatten().for_each(round_list);
+                rounding::bytes(&mut item.min_storage);
+                rounding::bytes(&mut item.max_storage);
             }
         }
         Body::ResourceQuota(quota) => {
@@ -73,8 +75,10 @@ fn round_claim(claim: &mut PersistentVolumeClaim) {
 }
 
 fn round_list(list: &mut ResourceList) {
-    let ResourceList { cpu, memory, disk, ephemeral_storage, gpu, network_bandwidth } = list;
+    let ResourceList { cpu, memory, disk, ephemeral_storage, gpu, network_bandwidth, extended } =
+        list;
     rounding::cpu(cpu);
     rounding::count(gpu);
+    extended.values_mut().for_each(rounding::count);
     [memory, disk, ephemeral_storage, network_bandwidth].into_iter().for_each(rounding::bytes);
 }

@@ -1,7 +1,10 @@
-//! The defaults of webhook configurations and APIServices.
+//! The defaults of webhook configurations, ValidatingAdmissionPolicies and APIServices.
 
 use super::set_if_empty;
-use crate::v1::{ApiService, Webhook, WebhookService};
+use crate::v1::{
+    ApiService, MatchResources, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+    Webhook, WebhookService,
+};
 
 pub(super) fn fill_validating(webhook: &mut Webhook) {
     set_if_empty(&mut webhook.failure_policy, "Fail");
@@ -16,6 +19,25 @@ pub(super) fn fill_validating(webhook: &mut Webhook) {
 pub(super) fn fill_mutating(webhook: &mut Webhook) {
     fill_validating(webhook);
     set_if_empty(&mut webhook.reinvocation_policy, "Never");
+}
+
+pub(super) fn fill_policy(policy: &mut ValidatingAdmissionPolicy) {
+    let spec = policy.spec.get_or_insert_default();
+    set_if_empty(&mut spec.failure_policy, "Fail");
+    spec.match_constraints.iter_mut().for_each(fill_match);
+}
+
+pub(super) fn fill_binding(binding: &mut ValidatingAdmissionPolicyBinding) {
+    binding.spec.get_or_insert_default().match_resources.iter_mut().for_each(fill_match);
+}
+
+fn fill_match(resources: &mut MatchResources) {
+    set_if_empty(&mut resources.match_policy, "Equivalent");
+    resources.namespace_selector.get_or_insert_default();
+    resources.object_selector.get_or_insert_default();
+    for rule in resources.resource_rules.iter_mut().chain(&mut resources.exclude_resource_rules) {
+        set_if_empty(&mut rule.scope, "*");
+    }
 }
 
 pub(super) fn fill_api_service(api: &mut ApiService) {

@@ -31,13 +31,12 @@ pub fn left_out(_manifest: &serde_json::Value) -> Option<LeftOut> {
 }
 
 /// Kinds that are rejected, each with the reason or an alternative.
-pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 3] = [
+pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 2] = [
     (
         "PersistentVolume",
         "its data is not in this cluster: a PersistentVolumeClaim needs no PersistentVolume, and gets an empty directory on a node",
     ),
     ("ReplicationController", "it is obsolete: use a Deployment"),
-    ("ValidatingAdmissionPolicy", "use an AdmissionPolicy instead"),
 ];
 
 /// Resolves a Kubernetes kind and API version, or returns the reason why they are unsupported.

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::{ConversionReport, rename, table};
 use crate::{
+    extended_resources,
     intent::{NetworkMode, RestartPolicy, SandboxClass},
     scheduling::SchedulerProfile,
     schema,
@@ -79,8 +80,16 @@ pub(super) fn drop_unnamed_pull_secrets(fields: &mut Map<String, Value>) {
 }
 
 /// Makes a relative mount path absolute, as the kubelet does.
-pub(super) fn adapt_mount(mount: &mut Map<String, Value>) {
-    mount.retain(|name, value| name != "recursiveReadOnly" || *value != "Disabled");
+pub(super) fn adapt_mount(
+    mount: &mut Map<String, Value>,
+    path: &str,
+    report: &mut ConversionReport,
+) {
+    let is_optional = mount.get("recursiveReadOnly").is_some_and(|mode| mode == "IfPossible");
+    if is_optional {
+        report.ignore(format!("{path}.recursiveReadOnly"));
+    }
+    mount.retain(|name, mode| name != "recursiveReadOnly" || !(is_optional || *mode == "Disabled"));
     if let Some(Value::String(path)) = mount.get_mut("mountPath")
         && !path.is_empty()
         && !path.starts_with('/')
@@ -195,9 +204,16 @@ pub(super) fn adapt_resources(
     report: &mut ConversionReport,
 ) {
     let known_fields = schema::message("ResourceList").into_iter().flat_map(|list| &list.fields);
-    let is_supported = |name: &str| known_fields.clone().any(|field| field.name == name);
+    let is_supported =
+        |name: &str| name != "extended" && known_fields.clone().any(|field| field.name == name);
+    let (extended, built_in): (Map<_, _>, Map<_, _>) =
+        std::mem::take(list).into_iter().partition(|(name, _)| extended_resources::is_name(name));
+    *list = built_in;
     for name in list.keys().filter(|name| !is_supported(name)) {
         report.reject(format!("{path}[{name:?}]"), "is not a supported resource");
     }
     list.retain(|name, _| is_supported(name));
+    if !extended.is_empty() {
+        list.insert("extended".to_owned(), extended.into());
+    }
 }

@@ -138,11 +138,11 @@ spec:
       requiredDuringSchedulingIgnoredDuringExecution:
         nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [a]}]}]
   volumes: [{name: a, nfs: {server: a, path: /}}]
-  containers: [{name: web, image: nginx, imagepullpolicy: Always, resources: {limits: {example.com/fpga: 1}}}]",
+  containers: [{name: web, image: nginx, imagepullpolicy: Always, resources: {limits: {hugepages-2Mi: 1}}}]",
         &[
             "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0].matchFields",
             "spec.containers[0].imagepullpolicy",
-            "spec.containers[0].resources.limits[\"example.com/fpga\"]",
+            "spec.containers[0].resources.limits[\"hugepages-2Mi\"]",
             "spec.hostnameOverride",
             "spec.volumes[0].nfs",
         ],

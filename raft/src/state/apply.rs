@@ -234,9 +234,10 @@ fn advance_epoch(
         Kind::LimitRange | Kind::AdmissionPolicy => {
             (record.key.namespace.clone(), Some(record.revision))
         }
-        Kind::MutatingWebhookConfiguration | Kind::ValidatingWebhookConfiguration => {
-            (String::new(), Some(record.revision))
-        }
+        Kind::MutatingWebhookConfiguration
+        | Kind::ValidatingAdmissionPolicy
+        | Kind::ValidatingAdmissionPolicyBinding
+        | Kind::ValidatingWebhookConfiguration => (String::new(), Some(record.revision)),
         Kind::ConfigMap => match state.registry.params_scope(&record.key) {
             Some(namespace) => (namespace.to_owned(), Some(record.revision)),
             None => return,

@@ -229,6 +229,11 @@ fn authorize_references(
         return Ok(());
     };
     let stored = registry.get(key).map(|record| &*record.object);
+    if registry.apply_version() >= super::version::ADMISSION_POLICIES
+        && boss_proto::scheduling::is_queue_update(stored, pod)
+    {
+        return Ok(());
+    }
     let credentials = boss_proto::credentials::newly_used(stored, pod);
     for reference in references::newly_given(stored, pod).into_iter().chain(credentials) {
         let decision = registry.authorize(caller, &Attributes::to_reference(&reference));

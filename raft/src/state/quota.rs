@@ -4,6 +4,7 @@
 //! The usage is derived incrementally from the objects, so it is neither stored nor hashed; a
 //! restart recounts and gets the same result.
 
+mod extended;
 mod measure;
 mod resources;
 mod shared;
@@ -11,6 +12,7 @@ mod shared;
 use std::{collections::BTreeMap, sync::Arc};
 
 use boss_proto::{
+    extended_resources,
     key::Key,
     kind::Kind,
     quantity::Bytes,
@@ -20,6 +22,7 @@ use rpds::HashTrieMapSync;
 
 pub use self::resources::{QuotaResource, UnknownQuotaResource};
 use self::{
+    extended::ExtendedUsage,
     measure::{Measure, has_same_usage, measure, missing_field},
     shared::SharedData,
 };
@@ -37,6 +40,8 @@ struct QuotaLimits {
     hard: Vec<(QuotaResource, u64)>,
     /// The limits on custom objects, by the name of their definition, which may not exist yet.
     custom: BTreeMap<String, u64>,
+    /// The limits on the requests of extended resources, by resource name.
+    extended: BTreeMap<String, u64>,
 }
 
 /// The usage and quotas of all namespaces. Cloning costs a few reference counts.
@@ -46,6 +51,7 @@ pub(super) struct QuotaLedger {
     /// The quotas of each namespace, ordered by name.
     quotas: HashTrieMapSync<String, Arc<BTreeMap<String, QuotaLimits>>>,
     shared: SharedData,
+    extended: ExtendedUsage,
 }
 
 impl Default for QuotaLedger {
@@ -54,6 +60,7 @@ impl Default for QuotaLedger {
             used: HashTrieMapSync::new_sync(),
             quotas: HashTrieMapSync::new_sync(),
             shared: SharedData::default(),
+            extended: ExtendedUsage::new(),
         }
     }
 }
@@ -84,6 +91,7 @@ impl QuotaLedger {
         let after = after.map(|record| &*record.object);
         self.shared.change(&key.namespace, before, after);
         if !has_same_usage(before, after) {
+            self.extended.add(&key.namespace, extended::growth(before, after));
             let [before, after] = [before, after].map(|object| object.map(measure));
             self.change_usage(
                 &key.namespace,
@@ -184,13 +192,20 @@ impl QuotaLedger {
     ) -> Result<(), Rejection> {
         let Some(rules) = self.quotas.get(namespace) else { return Ok(()) };
         let mut growth: BTreeMap<QuotaResource, i128> = BTreeMap::new();
+        let mut extended_growth = extended::Growth::new();
         for step in steps {
             check_resources_specified(version, rules, step)?;
             for (resource, amount) in growth_of(step) {
                 *growth.entry(resource).or_default() += amount;
             }
+            for (name, amount) in extended::growth(step.before, step.after) {
+                if step.is_enforced || amount < 0 {
+                    *extended_growth.entry(name).or_default() += amount;
+                }
+            }
         }
         for rule in rules.values() {
+            self.extended.check(namespace, rule, &extended_growth)?;
             for (candidate, hard) in rule
                 .hard
                 .iter()
@@ -252,6 +267,11 @@ impl QuotaLedger {
             status.hard.insert(format!("count/{name}"), hard.to_string());
             status.used.insert(format!("count/{name}"), used.to_string());
         }
+        for (name, hard) in &rule.extended {
+            let used = self.extended.used(namespace, name);
+            status.hard.insert(format!("requests.{name}"), hard.to_string());
+            status.used.insert(format!("requests.{name}"), used.to_string());
+        }
         Some(status)
     }
 
@@ -309,11 +329,20 @@ fn parse_limits(name: &str, quota: &v1::ResourceQuota) -> QuotaLimits {
             QuotaResource::Pods.amount(amount).unwrap_or_default(),
         ))
     });
+    let extended = hard.clone().filter_map(|(key, amount)| {
+        let name = extended_resources::from_quota_key(key)?;
+        Some((name.to_owned(), extended_resources::parse(amount).unwrap_or_default()))
+    });
     let hard = hard.filter_map(|(resource, amount)| {
         let resource: QuotaResource = resource.parse().ok()?;
         Some((resource, resource.amount(amount).unwrap_or_default()))
     });
-    QuotaLimits { name: name.to_owned(), hard: hard.collect(), custom: custom.collect() }
+    QuotaLimits {
+        name: name.to_owned(),
+        hard: hard.collect(),
+        custom: custom.collect(),
+        extended: extended.collect(),
+    }
 }
 
 /// Returns the name of the definition in a quota key such as `count/widgets.example.com`.

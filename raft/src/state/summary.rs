@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{
-    hibernation,
+    extended_resources, hibernation,
     ids::{NodeName, Uid},
     intent::{NetworkMode, PodPhase, Reason},
     kind::Kind,
@@ -43,6 +43,8 @@ pub struct PodSummary {
     pub phase: PodPhase,
     /// Whether the pod is marked for deletion.
     pub is_terminating: bool,
+    /// Whether it has scheduling gates.
+    pub is_gated: bool,
     /// `metadata.labels`.
     pub labels: PackedLabels,
     /// The first owner that is marked as its controller.
@@ -92,8 +94,8 @@ pub struct PodSummary {
     pub deletion_cost: i32,
     /// `spec.priority`.
     pub priority: i32,
-    /// The pod's requests, if it needs nothing else from a node. `None` with host ports, claims or
-    /// required anti-affinity, and while it is stopped or suspended.
+    /// The pod's requests, if it needs nothing else from a node. `None` with host ports, claims,
+    /// extended resources or required anti-affinity, and while it is stopped or suspended.
     pub resource_only_requests: Option<ResourceAmounts>,
 }
 
@@ -129,6 +131,7 @@ impl PodSummary {
             provider: annotation(annotations::PROVIDER).map_or("", String::as_str).into(),
             phase: PodPhase::of(pod),
             is_terminating: metadata.deletion_timestamp.is_some(),
+            is_gated: spec.is_some_and(|spec| !spec.scheduling_gates.is_empty()),
             labels: PackedLabels::new(&metadata.labels),
             controller: controller.map(|owner| Controller {
                 kind: owner.kind.parse().ok(),
@@ -314,6 +317,7 @@ fn needs_only_resources(pod: &Pod, spec: &PodSpec) -> bool {
     ports.all(|port| port.host_port == 0)
         && references::claims(spec).is_empty()
         && required_anti_affinity(Some(spec)).is_empty()
+        && extended_resources::requested(spec).is_empty()
         && !is_halted(pod)
         && !frees_cpu(pod)
 }

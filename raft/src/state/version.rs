@@ -110,6 +110,10 @@ pub(super) const HIBERNATION: ApplyVersion = ApplyVersion(13);
 /// fields, and statuses have the sizes that storage quotas count.
 const STORAGE_LEDGER: ApplyVersion = ApplyVersion(14);
 
+/// Since this version there are ValidatingAdmissionPolicies, scheduling gates and extended
+/// resources. Older servers would drop them.
+pub(super) const ADMISSION_POLICIES: ApplyVersion = ApplyVersion(15);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -118,7 +122,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = STORAGE_LEDGER;
+    pub const NEWEST: Self = ADMISSION_POLICIES;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -141,6 +145,8 @@ impl ApplyVersion {
     pub const WITH_HIBERNATION: Self = HIBERNATION;
     /// The first version with typed progress, and with quotas for checkpoints and cache mounts.
     pub const WITH_STORAGE_LEDGER: Self = STORAGE_LEDGER;
+    /// The first version with ValidatingAdmissionPolicies, scheduling gates and extended resources.
+    pub const WITH_ADMISSION_POLICIES: Self = ADMISSION_POLICIES;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

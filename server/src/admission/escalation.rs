@@ -27,6 +27,11 @@ pub(super) fn check(
     old: Option<&Object>,
     object: &Object,
 ) -> Result<(), Refusal> {
+    if view.apply_version() >= boss_raft::ApplyVersion::WITH_ADMISSION_POLICIES
+        && boss_proto::scheduling::is_queue_update(old, object)
+    {
+        return Ok(());
+    }
     let Some(key) = object.key() else { return Ok(()) };
     let check = EscalationCheck { view, identity, namespace: &key.namespace };
     match &object.body {
@@ -60,6 +65,9 @@ pub(crate) fn check_exec(view: &View, identity: &Identity, pod: &Object) -> Resu
     let (Some(metadata), Some(spec)) = (pod.metadata(), references::spec_of(pod)) else {
         return Ok(());
     };
+    if let Some(owner) = super::shared_network::owner_of(view, &metadata.namespace, spec) {
+        super::sandbox_access::check_port_access(view, identity, &owner.key)?;
+    }
     let finding = pod_security::node_access(view, &identity.caller(), &metadata.namespace, spec);
     finding.map_or(Ok(()), |finding| Err(Refusal::Forbidden { reason: finding.message }))
 }

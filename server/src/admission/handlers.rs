@@ -9,6 +9,7 @@ mod ingress_class;
 mod network;
 mod pod;
 mod storage;
+mod validating_policy;
 mod webhooks;
 mod workloads;
 
@@ -131,6 +132,8 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::StorageClass(object) => &mut **object,
         Body::StorageSnapshot(object) => &mut **object,
         Body::UsageRecord(object) => &mut **object,
+        Body::ValidatingAdmissionPolicy(object) => &mut **object,
+        Body::ValidatingAdmissionPolicyBinding(object) => &mut **object,
         Body::ValidatingWebhookConfiguration(object) => &mut **object,
     };
     Ok(handler)

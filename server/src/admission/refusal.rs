@@ -54,6 +54,14 @@ pub enum Refusal {
     /// One or more policies deny the write.
     #[error("{}", describe_denials(.0))]
     Policies(Vec<Finding>),
+    /// A ValidatingAdmissionPolicy denies the request.
+    #[error("{message}")]
+    PolicyDenied {
+        /// The names of the policy and its binding, and its explanation.
+        message: String,
+        /// The Kubernetes reason that it chose.
+        reason: String,
+    },
     /// The request needs a webhook's response, which has not arrived yet.
     #[error("webhook {webhook:?} has not responded yet")]
     WebhookPending {
@@ -108,6 +116,7 @@ impl Refusal {
             | Self::BeingDeleted { .. }
             | Self::FieldConflicts(_)
             | Self::Policies(_)
+            | Self::PolicyDenied { .. }
             | Self::WebhookPending { .. }
             | Self::Invalid(_) => true,
             Self::BuiltIn { .. } | Self::Unsealable(_) | Self::TooLarge { .. } => false,

@@ -6,7 +6,7 @@ use boss_proto::{
     limits::NAME_LEN_MAX,
     object::Resource,
     percent::Count,
-    references, released, size,
+    references, released, size, sysctls,
     v1::{DaemonSet, Object, ResourceQuota, Secret, object::Body, txn_operation::Operation},
 };
 use boss_raft::{ApplyVersion, state::quota::QuotaResource};
@@ -51,6 +51,9 @@ impl AdmissionContext<'_> {
             return Ok(());
         }
         let mut newer = released::newer_words(object, version.number());
+        if version < ApplyVersion::WITH_ADMISSION_POLICIES {
+            newer.extend(additional_sysctl(object));
+        }
         if version < ApplyVersion::WITH_STORAGE_LEDGER {
             newer.extend(comparison(object).into_iter().chain(daemon_set_surge(object)));
         }
@@ -154,6 +157,12 @@ fn comparison(object: &Object) -> Option<String> {
     Some(format!("the operator {}", found.operator))
 }
 
+fn additional_sysctl(object: &Object) -> Option<String> {
+    let entries = &references::spec_of(object)?.security_context.as_ref()?.sysctls;
+    let mut names = entries.iter().filter_map(|entry| sysctls::safe(&entry.name));
+    names.find(|name| sysctls::ADDITIONAL.contains(name)).map(|name| format!("the sysctl {name}"))
+}
+
 fn daemon_set_surge(object: &Object) -> Option<String> {
     let strategy = DaemonSet::from_object(object)?.spec.as_ref()?.update_strategy.as_ref()?;
     let surge: Count = strategy.rolling_update.as_ref()?.max_surge.parse().ok()?;
@@ -168,6 +177,8 @@ fn newer_quota_keys(version: ApplyVersion, object: &Object) -> impl Iterator<Ite
         key.parse().is_ok_and(|resource: QuotaResource| !resource.is_enforced_at(version))
             || (version < ApplyVersion::WITH_EXTENSIONS
                 && boss_raft::state::quota::custom_resource(key).is_some())
+            || (version < ApplyVersion::WITH_ADMISSION_POLICIES
+                && boss_proto::extended_resources::from_quota_key(key).is_some())
     })
     .map(|key| format!("spec.hard[{key:?}]"))
 }

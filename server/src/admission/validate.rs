@@ -4,6 +4,7 @@ pub(super) mod autoscaler;
 pub(super) mod basic_kinds;
 pub(super) mod build;
 pub(super) mod disruption_budget;
+pub(super) mod extended_resources;
 pub(super) mod image_pulls;
 pub(super) mod ingress;
 pub(super) mod limits;
@@ -20,6 +21,7 @@ pub(super) mod secret;
 pub(super) mod service;
 pub(super) mod stateful_set;
 pub(super) mod storage;
+pub(super) mod validating_policy;
 pub(super) mod webhook;
 pub(super) mod workload;
 

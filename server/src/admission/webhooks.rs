@@ -1,12 +1,18 @@
 //! Admission webhooks. Admission stays pure: when it lacks a webhook's response, it records the
 //! call in [`Calls`] and fails with [`Refusal::WebhookPending`]. [`crate::webhooks`] then makes the
 //! call and runs admission again. A caller that does not do so cannot bypass a webhook.
+//!
+//! ValidatingAdmissionPolicies get the same requests, just before the validating webhooks.
 
+pub(super) mod bindings;
 mod calls;
 mod matching;
 mod once;
+mod policies;
+pub(super) mod program;
 mod response;
 mod review;
+mod token_volume;
 mod versions;
 
 use boss_policy::Operation as Verb;
@@ -21,14 +27,19 @@ pub use self::calls::Calls;
 pub(super) use self::once::{first_container, keep_default_container};
 pub(crate) use self::{
     calls::{Call, Conditions, Response, VARIABLES, try_all},
-    matching::{Operation, any_rule_matches, are_configured, pod_mutators},
+    matching::{Operation, any_rule_matches, are_configured, has_reviewers, pod_mutators},
 };
 use self::{review::Review, versions::Version};
 use super::{AdmissionContext, Refusal};
 use crate::auth::Identity;
 
 /// The prefix of a webhook's name among the policy results of a write.
-pub(super) const SOURCE_PREFIX: &str = "webhook:";
+const SOURCE_PREFIX: &str = "webhook:";
+
+/// Whether a policy result comes from a webhook or a ValidatingAdmissionPolicy, whose warnings are passed on as they are.
+pub(super) fn is_source(name: &str) -> bool {
+    name.starts_with(SOURCE_PREFIX) || name.starts_with(policies::SOURCE_PREFIX)
+}
 
 impl AdmissionContext<'_> {
     /// Returns the response to a call that is not an admission review, such as a conversion.
@@ -52,6 +63,9 @@ impl AdmissionContext<'_> {
         let Some(mut review) = self.review_change(verb, key, old) else { return Ok(false) };
         if verb == Verb::Create {
             review.matches.retain(|found| !mutators.contains(&found.id()));
+        }
+        if review.matches.is_empty() {
+            return Ok(false);
         }
         self.check_size(object, self.view.get(key).map(|stored| &**stored))?;
         let submitted = as_stored(self.view, verb, object, old);

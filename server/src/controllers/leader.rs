@@ -235,6 +235,11 @@ impl Leader {
         self.handle.view()
     }
 
+    /// Returns the addresses at which clients reach the members.
+    pub(super) fn api_addresses(&self) -> Vec<String> {
+        self.handle.members().into_iter().map(|member| member.api).collect()
+    }
+
     /// Watches a kind for changes after `from`.
     #[must_use]
     pub(crate) fn watch(&self, kind: Kind, from: Revision) -> Watcher {

@@ -7,6 +7,7 @@ pub(crate) mod credential_ca;
 pub(crate) mod definitions;
 pub(crate) mod event_retention;
 pub(crate) mod garbage;
+pub(crate) mod kubernetes_service;
 pub(crate) mod leases;
 pub(crate) mod membership;
 pub(crate) mod namespaces;

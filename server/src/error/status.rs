@@ -219,6 +219,12 @@ fn describe_refusal(refusal: &Refusal) -> (Code, ErrorInfo) {
             let hint = format!("the webhook responded with status {code} {reason}");
             (Code::PermissionDenied, info("WEBHOOK_DENIED", hint.trim_end()))
         }
+        Refusal::PolicyDenied { reason, .. } => {
+            // The Kubernetes API reads the reason from this hint.
+            let hint =
+                format!("change the request to satisfy the policy, whose reason is {reason}");
+            (Code::PermissionDenied, info("VALIDATING_POLICY_DENIED", hint.as_str()))
+        }
         Refusal::WebhookFailed { .. } => (
             Code::Unavailable,
             info(

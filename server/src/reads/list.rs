@@ -74,7 +74,12 @@ pub struct Page {
 
 impl Reads {
     /// Returns one page. Current permissions apply, even to a page of an older revision.
-    pub async fn list(&self, identity: &Arc<Identity>, query: ListQuery) -> Result<Page, Error> {
+    pub async fn list(
+        &self,
+        identity: &Arc<Identity>,
+        mut query: ListQuery,
+    ) -> Result<Page, Error> {
+        self.hide_api_service(identity, query.kind, &mut query.selector);
         let token = Token::decode(&query.page_token)?;
         let requested = match (&token, query.at) {
             (Some(token), _) => RequestedRevision { field: "pageToken", revision: token.revision },

@@ -89,7 +89,12 @@ pub enum Delivery {
 
 impl Reads {
     /// Opens a watch, authorized at a linearizable view.
-    pub async fn watch(&self, identity: Arc<Identity>, query: WatchQuery) -> Result<Watch, Error> {
+    pub async fn watch(
+        &self,
+        identity: Arc<Identity>,
+        mut query: WatchQuery,
+    ) -> Result<Watch, Error> {
+        self.hide_api_service(&identity, query.kind, &mut query.selector);
         let open = self.0.watches.open(&identity)?;
         let view = self.0.linearizable_view().await?;
         let access = CollectionAccess {

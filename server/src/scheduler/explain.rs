@@ -132,6 +132,9 @@ impl ReasonSummary {
             Rejected::Resources { resource, requested, free } => {
                 (Self::Lacks { resource, requested: *requested }, *free)
             }
+            Rejected::ExtendedResource { name, requested, .. } => {
+                has(format!("insufficient {name} ({requested} requested)"))
+            }
             Rejected::NotReady => is("not ready"),
             Rejected::Unschedulable => is("marked unschedulable"),
             Rejected::Terminating => is("being deleted"),

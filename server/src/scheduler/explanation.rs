@@ -50,6 +50,16 @@ pub enum Verdict {
 /// Evaluates all nodes for a pod as if it were unbound.
 #[must_use]
 pub fn explain(view: &View, pod: &Arc<Record>) -> Explanation {
+    let spec = pod.pod().and_then(|pod| pod.spec.as_ref());
+    let gates: Vec<&str> =
+        spec.into_iter().flat_map(|spec| &spec.scheduling_gates).map(|gate| &*gate.name).collect();
+    if !gates.is_empty() {
+        return Explanation {
+            summary: format!("it has the scheduling gates {}", gates.join(", ")),
+            remedies: vec!["wait for their controllers, or remove spec.schedulingGates".to_owned()],
+            ..Explanation::default()
+        };
+    }
     let mut cluster = Cluster::from_view(view);
     cluster.remove_pod(&pod.key);
     let mut verdicts = verdicts(&mut cluster, pod);

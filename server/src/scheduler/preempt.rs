@@ -101,6 +101,7 @@ fn is_resolvable_by_preemption(reason: &Rejected) -> bool {
     matches!(
         reason,
         Rejected::Resources { .. }
+            | Rejected::ExtendedResource { .. }
             | Rejected::Full { .. }
             | Rejected::Addresses { .. }
             | Rejected::Port { .. }

@@ -143,6 +143,9 @@ fn remedy(node: &NodeName, reason: &Rejected, allocatable: Option<&ResourceAmoun
             "use a port other than {number}/{protocol}, or stop the pod that uses it on node {node}"
         ),
         Rejected::Claim(problem) => format!("fix the pod's volume: {problem}"),
+        Rejected::ExtendedResource { name, requested, free } => {
+            format!("free or advertise {} more {name} on node {node}", requested - free)
+        }
         Rejected::Resources { resource: "networkBandwidth", .. } => {
             "lower requests.networkBandwidth, or upgrade the agent of a node that offers none"
                 .to_owned()

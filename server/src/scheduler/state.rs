@@ -229,10 +229,13 @@ impl SchedulerState {
     }
 
     /// Places a pod that does not exist yet, and assumes the placement. Returns `None` if other
-    /// pods are queued ahead of it, if it fits nowhere, or if its key is already assigned.
+    /// pods are queued ahead of it, if it is gated or fits nowhere, or if its key is already assigned.
     pub fn place_new(&mut self, pod: &Arc<Record>) -> Option<Placement> {
         let comes_first = self.is_idle() && self.postponed.is_empty();
         if !comes_first || pod.bound_to().is_some() || self.cluster.node_of(&pod.key).is_some() {
+            return None;
+        }
+        if pod.is_pod_matching(|pod| pod.is_gated) {
             return None;
         }
         if self.queue.len().1 > 0 && self.queue.verdict(&Signature::for_pod(pod)).is_some() {
@@ -415,7 +418,7 @@ impl SchedulerState {
     fn set_pod(&mut self, record: &Arc<Record>) -> Option<NodeName> {
         let key = &record.key;
         let is_pending = record.is_pod_matching(|pod| {
-            pod.node.is_none() && !pod.is_terminating && !pod.phase.is_terminal()
+            pod.node.is_none() && !pod.is_gated && !pod.is_terminating && !pod.phase.is_terminal()
         }) && !is_hibernation_requested(record);
         self.postponed.remove(key);
         let mut freed = None;

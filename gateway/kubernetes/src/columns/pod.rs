@@ -87,6 +87,9 @@ pub fn state(pod: &v1::Pod) -> String {
     if is_terminating {
         return "Terminating".to_owned();
     }
+    if pod.spec.as_ref().is_some_and(|spec| !spec.scheduling_gates.is_empty()) {
+        return boss_proto::scheduling::GATED.to_owned();
+    }
     let phase = PodPhase::of(pod);
     if phase == PodPhase::Pending
         && pod.status.as_ref().is_some_and(|status| status.reason == "Stopped")

@@ -32,6 +32,8 @@ const WITH_GENERATION: &[Kind] = &[
     Kind::PriorityClass,
     Kind::ReplicaSet,
     Kind::StatefulSet,
+    Kind::ValidatingAdmissionPolicy,
+    Kind::ValidatingAdmissionPolicyBinding,
     Kind::ValidatingWebhookConfiguration,
 ];
 
@@ -129,6 +131,9 @@ fn fill_requests(resources: &mut v1::Resources) {
     set_default(&mut requests.memory, &limits.memory);
     set_default(&mut requests.ephemeral_storage, &limits.ephemeral_storage);
     set_default(&mut requests.gpu, &limits.gpu);
+    for (name, limit) in &limits.extended {
+        set_default(requests.extended.entry(name.clone()).or_default(), limit);
+    }
     if requests != v1::ResourceList::default() {
         resources.requests = Some(requests);
     }

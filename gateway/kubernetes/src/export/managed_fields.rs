@@ -45,6 +45,13 @@ fn to_fields_v1(set: &FieldSet, parent: &str, message: Option<&Message>) -> Map<
             Element::Item(name) => {
                 (item_key(parent, name, message), to_fields_v1(child, "", message))
             }
+            Element::Field(name)
+                if &**name == "extended"
+                    && message.is_some_and(|message| message.name == "ResourceList") =>
+            {
+                exported.extend(to_fields_v1(child, name, None));
+                continue;
+            }
             Element::Field(name) => {
                 let Some((name, inner)) = field(name, message) else { continue };
                 (format!("f:{name}"), to_fields_v1(child, name, inner))

@@ -20,6 +20,11 @@ pub(super) fn reshape(message: &str, fields: &mut Fields) {
     match message {
         "OwnerReference" | "ObjectReference" => reference(fields),
         "PodSpec" => derive(fields, "serviceAccountName", "serviceAccount", Value::clone),
+        "ResourceList" => {
+            if let Some(Value::Object(extended)) = fields.remove("extended") {
+                fields.extend(extended);
+            }
+        }
         "NodeAffinity" => node_affinity(fields),
         "PodStatus" => {
             derive(fields, "podIp", "podIPs", |ip| json!([{"ip": ip}]));
@@ -38,6 +43,9 @@ pub(super) fn reshape(message: &str, fields: &mut Fields) {
             text(size).parse::<Bytes>().map_or(0, |bytes| bytes.0).into()
         }),
         "ResourceQuotaSpec" | "ResourceQuotaStatus" => quota(fields),
+        // Kubernetes adds no default here, and in an atomic list Argo CD would see it as drift.
+        "Toleration" => fields.retain(|name, value| name != "operator" || *value != "Equal"),
+        "LimitRangeItem" => claim_bounds(fields),
         "PolicyRule" if fields.contains_key("resources") => {
             set_default(fields, "apiGroups", json!(["*"]))
         }
@@ -189,6 +197,14 @@ fn node_info(info: &mut Fields) {
         "aarch64" => "arm64".into(),
         name => name.into(),
     });
+}
+
+fn claim_bounds(item: &mut Fields) {
+    for (field, list) in [("minStorage", "min"), ("maxStorage", "max")] {
+        if let Some(size) = item.remove(field) {
+            item.entry(list).or_insert(Value::Null)["storage"] = size;
+        }
+    }
 }
 
 fn quota(fields: &mut Fields) {

@@ -21,7 +21,7 @@ const PROTOCOL: Option<(&str, &str)> = Some(("protocol", "TCP"));
 
 /// Merge keys by list field name, for both the Boss and the Kubernetes form. If a name has two
 /// rows, the key field that is present in the items selects the row.
-static KEYS: [(&str, MergeKey); 20] = [
+static KEYS: [(&str, MergeKey); 22] = [
     ("addresses", keyed_by("type")),
     ("conditions", keyed_by("type")),
     ("containers", keyed_by("name")),
@@ -37,11 +37,13 @@ static KEYS: [(&str, MergeKey); 20] = [
     ("ports", MergeKey { field: "containerPort", second: PROTOCOL }),
     ("ports", MergeKey { field: "port", second: PROTOCOL }),
     ("rlimits", keyed_by("type")),
+    ("schedulingGates", keyed_by("name")),
     ("secrets", keyed_by("name")),
     (
         "topologySpreadConstraints",
         MergeKey { field: "topologyKey", second: Some(("whenUnsatisfiable", "DoNotSchedule")) },
     ),
+    ("variables", keyed_by("name")),
     ("volumeMounts", keyed_by("mountPath")),
     ("volumes", keyed_by("name")),
     ("webhooks", keyed_by("name")),

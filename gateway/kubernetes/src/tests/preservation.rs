@@ -128,7 +128,7 @@ fn mistyped_fields_and_fields_that_are_unsafe_to_ignore_are_rejected() {
     for spec in [
         "{securityContext: {seLinuxOptions: {type: a}}}",
         "{volumes: [{name: a, ephemeral: {}}]}",
-        "{containers: [{resources: {limits: {example.com/fpga: 1}}}]}",
+        "{containers: [{resources: {limits: {hugepages-2Mi: 1}}}]}",
         "{terminationGracePeriodSeconds: -1}",
     ] {
         assert!(matches!(import_error(spec), ImportError::Refused(_)), "{spec}");

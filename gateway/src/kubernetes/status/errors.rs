@@ -32,6 +32,9 @@ impl Status {
                     .with_cause("NamespaceTerminating", format!("namespace {namespace} is being terminated"), "metadata.namespace")
             }
             ("WEBHOOK_DENIED", _) => webhook_denial(detail),
+            ("VALIDATING_POLICY_DENIED", _) => {
+                policy_denial(detail).in_context(&format!("{subject} is forbidden")).with_key(key)
+            }
             ("QUOTA_EXCEEDED", _) => forbidden(&format!("exceeded quota: {detail}")),
             ("BUILT_IN", _) | (_, Error::Forbidden(_)) => forbidden(&detail.message),
             ("BEING_DELETED", _) => conflict(&with_hint(detail)),
@@ -73,6 +76,7 @@ impl Status {
         let message = detail.message.as_str();
         match error {
             _ if detail.reason == "WEBHOOK_DENIED" => webhook_denial(detail),
+            _ if detail.reason == "VALIDATING_POLICY_DENIED" => policy_denial(detail),
             _ if detail.reason == "WEBHOOK_FAILED" => {
                 Self::internal(format!("Internal error occurred: {message}"))
             }
@@ -107,6 +111,16 @@ impl Status {
     pub(in crate::kubernetes) fn missing(key: &Key) -> Self {
         Self::not_found(format!("{} not found", subject(key))).with_key(key)
     }
+}
+
+/// The hint ends with the reason that the policy has chosen.
+fn policy_denial(detail: &Detail) -> Status {
+    let (code, reason) = match detail.hint.rsplit(' ').next() {
+        Some("Forbidden") => (StatusCode::FORBIDDEN, "Forbidden"),
+        Some("RequestEntityTooLarge") => (StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge"),
+        _ => (StatusCode::UNPROCESSABLE_ENTITY, "Invalid"),
+    };
+    Status::new(code, reason, &detail.message).with_cause("", &detail.message, "")
 }
 
 /// Restores the webhook's own code and reason from a hint such as `the webhook responded with

@@ -283,6 +283,16 @@ macro_rules! with_kinds {
                 plural: "usagerecords", short: [], scope: Cluster, name: DnsLabel,
                 groups: [], imported: false,
             }
+            /// CEL rules for the Kubernetes form of objects.
+            ValidatingAdmissionPolicy {
+                plural: "validatingadmissionpolicies", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["admissionregistration.k8s.io"], imported: true,
+            }
+            /// Puts a [`Kind::ValidatingAdmissionPolicy`] into effect.
+            ValidatingAdmissionPolicyBinding {
+                plural: "validatingadmissionpolicybindings", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["admissionregistration.k8s.io"], imported: true,
+            }
             /// Webhooks that may deny a write.
             ValidatingWebhookConfiguration {
                 plural: "validatingwebhookconfigurations", short: [], scope: Cluster, name: DnsSubdomain,

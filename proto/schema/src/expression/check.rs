@@ -14,6 +14,8 @@ use crate::{
 
 /// The request size from which Kubernetes derives the size of a value that has no limit.
 const REQUEST_BYTES: u64 = (3 << 20) - 2;
+/// The result type that every expression has.
+pub(super) const ANY: &str = "dyn";
 const TYPE_NAMES: &str =
     "bool bytes double google int list map null_type optional_type string type uint";
 const COMPARISONS: [&str; 6] = [
@@ -96,7 +98,7 @@ pub(crate) fn analyze<'a>(
 ) -> Result<Analysis, ExpressionError> {
     let mut checker = Checker { scope: variables.to_vec(), reads_old_self: false };
     let (found, cost) = checker.visit(&parsed.tree)?;
-    if found.name().is_some_and(|name| name != result) {
+    if result != ANY && found.name().is_some_and(|name| name != result) {
         return Err(ExpressionError::Compile(format!(
             "the expression must evaluate to a {result}"
         )));

@@ -163,10 +163,9 @@ fn policy() -> Vec<Row> {
         row("ResourceQuotaStatus")
             .types(json!({"hard": {"*": "quantity"}, "used": {"*": "quantity"}})),
         row("LimitRangeSpec").defaults(json!({"limits": []})),
-        row("LimitRangeItem").renamed(&[("default", "defaultLimit")]).refused(
-            "is not supported yet: the ratio would not be enforced",
-            json!({"maxLimitRequestRatio": {"*": "quantity"}}),
-        ),
+        row("LimitRangeItem")
+            .internal(&["maxStorage", "minStorage"])
+            .renamed(&[("default", "defaultLimit")]),
         row("Role").internal(&["confirmed"]),
         row("ClusterRole").internal(&["aggregatedRules", "confirmed"]),
         row("PolicyRule").renamed(&[("nonResourceURLs", "nonResourcePaths")]),

@@ -86,7 +86,7 @@ fn spec() -> Vec<Row> {
             .refused(
                 NOT_YET,
                 json!({"hostnameOverride": "string",
-                       "resourceClaims": ["any"], "schedulingGates": ["any"]}),
+                       "resourceClaims": ["any"]}),
             )
             .defaults(json!({"containers": [], "schedulerName": "default-scheduler", "securityContext": {}})),
         row("PodSecurityContext")
@@ -134,6 +134,7 @@ fn containers() -> Vec<Row> {
         row("Resources").refused(NOT_YET, json!({"claims": ["any"]})),
         row("ResourceList")
             .own(&["disk", "networkBandwidth"])
+            .internal(&["extended"])
             .renamed(&[("ephemeral-storage", "ephemeralStorage"), ("nvidia.com/gpu", "gpu")])
             .aliases(&[("amd.com/gpu", "gpu")])
             .types(json!({"*": "quantity"})),

@@ -45,12 +45,14 @@ fn jobs() -> Vec<Row> {
         with_status("Job"),
         row("JobSpec")
             .ignored(json!({
-                "managedBy": "string", "manualSelector": "boolean", "scheduling": "any",
+                "manualSelector": "boolean", "scheduling": "any",
                 "successPolicy": {"rules": [{"succeededCount": "integer", "succeededIndexes": "string"}]},
             }))
             .refused(NOT_YET, json!({"backoffLimitPerIndex": "integer", "maxFailedIndexes": "integer"}))
             .keeps_zero(&["suspend"]),
-        row("JobStatus").defaults(json!({"ready": 0, "terminating": 0})),
+        row("JobStatus")
+            .derived(json!({"uncountedTerminatedPods": {"failed": ["string"], "succeeded": ["string"]}}))
+            .defaults(json!({"ready": 0, "terminating": 0})),
         with_status("CronJob"),
         row("CronJobSpec").defaults(json!({"suspend": false})),
         row("JobTemplateSpec").defaults(json!({"metadata": {}})),

@@ -51,6 +51,9 @@ fn check_pod<'r>(stored: &'r Record, bind: &Bind) -> DecideResult<&'r PodSpec> {
     if stored.is_terminating() {
         return Err(infeasible("the pod is being deleted".to_owned()));
     }
+    if pod.spec.as_ref().is_some_and(|spec| !spec.scheduling_gates.is_empty()) {
+        return Err(infeasible("the pod has scheduling gates".to_owned()));
+    }
     if PodPhase::of(pod).is_terminal() {
         return Err(infeasible("the pod has ended".to_owned()));
     }

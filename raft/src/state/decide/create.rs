@@ -74,6 +74,7 @@ fn set_initial_status(context: &OperationContext<'_>, object: &mut v1::Object) -
             let sandbox_uid = std::mem::take(&mut proposed.sandbox_uid);
             pod.status = Some(PodStatus { phase, sandbox_uid, ..PodStatus::default() });
             super::hibernation::set_initial_status(context, pod, proposed);
+            report_gates(context.registry, pod);
         }
         Some(Body::Node(node)) => {
             if let Some(status) = node.status.as_mut().filter(|_| !trusted) {
@@ -90,6 +91,20 @@ fn set_initial_status(context: &OperationContext<'_>, object: &mut v1::Object) -
         _ => object.clear_status(),
     }
     Ok(())
+}
+
+/// There are no gates before apply version 15, so this needs no version check.
+fn report_gates(registry: &Registry, pod: &mut v1::Pod) {
+    if pod.spec.as_ref().is_some_and(|spec| !spec.scheduling_gates.is_empty()) {
+        pod.status.get_or_insert_default().conditions.push(v1::Condition {
+            r#type: "PodScheduled".to_owned(),
+            status: "False".to_owned(),
+            reason: boss_proto::scheduling::GATED.to_owned(),
+            message: "Scheduling is blocked due to non-empty scheduling gates".to_owned(),
+            last_transition_time: Some(fields::timestamp(registry.object_time_ms())),
+            ..v1::Condition::default()
+        });
+    }
 }
 
 fn check_namespace(registry: &Registry, key: &Key) -> DecideResult<()> {

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_proto::{
-    hibernation,
+    extended_resources, hibernation,
     intent::{PodPhase, RunState},
     lifetime::{self, Suspension},
     quantity::{BitsPerSecond, Bytes, Devices, MilliCpu},
@@ -121,6 +121,8 @@ impl ResourceAmounts {
 pub struct NodeUsage {
     /// The total requests.
     pub amounts: ResourceAmounts,
+    /// The total requests of extended resources. No amount is zero.
+    pub extended: BTreeMap<String, u64>,
     /// The number of pods.
     pub pods: u32,
     /// The number of sandboxes per provider.
@@ -191,9 +193,10 @@ impl NodeUsage {
     pub fn add(&mut self, pod: &PodSpec, provider: &str) {
         self.add_requests(ResourceAmounts::requested(pod), provider);
         self.ports.add(pod);
+        self.count_extended(pod, u64::wrapping_add);
     }
 
-    /// Adds a pod without host ports, given its requests.
+    /// Adds a pod without host ports or extended resources, given its requests.
     pub fn add_requests(&mut self, requests: ResourceAmounts, provider: &str) {
         // Wrapping arithmetic makes removal an exact inverse, so that incremental counts agree with
         // those rebuilt after a restart. Amounts that fit a node cannot overflow.
@@ -206,6 +209,16 @@ impl NodeUsage {
     pub fn remove(&mut self, pod: &PodSpec, provider: &str) {
         self.remove_requests(ResourceAmounts::requested(pod), provider);
         self.ports.remove(pod);
+        self.count_extended(pod, u64::wrapping_sub);
+    }
+
+    fn count_extended(&mut self, pod: &PodSpec, combine: fn(u64, u64) -> u64) {
+        for (name, requested) in extended_resources::requested(pod) {
+            let total = combine(self.extended.remove(name).unwrap_or_default(), requested);
+            if total > 0 {
+                self.extended.insert(name.to_owned(), total);
+            }
+        }
     }
 
     /// Reverses [`NodeUsage::add_requests`].
@@ -260,13 +273,14 @@ fn freed_cpu(pod: &Pod, spec: &PodSpec) -> u64 {
     if frees_cpu(pod) { ResourceAmounts::requested(spec).cpu_millis } else { 0 }
 }
 
+fn allocatable(node: &Node) -> Option<&ResourceList> {
+    let status = node.status.as_ref()?;
+    status.allocatable.as_ref().or(status.capacity.as_ref())
+}
+
 /// The unreserved resources of the node.
 pub(super) fn free(node: &Node, used: &NodeUsage) -> ResourceAmounts {
-    let allocatable = node
-        .status
-        .as_ref()
-        .and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
-    allocatable.map(ResourceAmounts::from_list).unwrap_or_default().minus(used.amounts)
+    allocatable(node).map(ResourceAmounts::from_list).unwrap_or_default().minus(used.amounts)
 }
 
 pub(super) fn check(pod: &PodSpec, node: &Node, used: &NodeUsage, rejected: &mut Vec<Rejected>) {
@@ -276,6 +290,14 @@ pub(super) fn check(pod: &PodSpec, node: &Node, used: &NodeUsage, rejected: &mut
     {
         if requested > free {
             rejected.push(Rejected::Resources { resource, requested, free });
+        }
+    }
+    for (name, requested) in extended_resources::requested(pod) {
+        let total = allocatable(node).and_then(|list| list.extended.get(name));
+        let total = total.and_then(|text| extended_resources::parse(text).ok()).unwrap_or(0);
+        let free = total.saturating_sub(used.extended.get(name).copied().unwrap_or(0));
+        if requested > free {
+            rejected.push(Rejected::ExtendedResource { name: name.to_owned(), requested, free });
         }
     }
 }

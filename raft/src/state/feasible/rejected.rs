@@ -188,6 +188,16 @@ pub enum Rejected {
         /// The free amount, in the same unit.
         free: u64,
     },
+    /// The node has too little of an extended resource left.
+    #[error("not enough {name}: {requested} wanted, {free} free")]
+    ExtendedResource {
+        /// The resource name, such as `example.com/dongle`.
+        name: String,
+        /// The requested amount.
+        requested: u64,
+        /// The free amount.
+        free: u64,
+    },
 }
 
 fn parenthesized(reason: &str) -> String {
@@ -214,9 +224,10 @@ impl Rejected {
             Self::Artifact { .. } => Reason::UnsupportedArtifact,
             Self::Isolation { .. } => Reason::IsolationMismatch,
             Self::Unhealthy { .. } | Self::Handler { .. } => Reason::ProviderUnavailable,
-            Self::Resources { .. } | Self::Full { .. } | Self::Addresses { .. } => {
-                Reason::InsufficientResources
-            }
+            Self::Resources { .. }
+            | Self::ExtendedResource { .. }
+            | Self::Full { .. }
+            | Self::Addresses { .. } => Reason::InsufficientResources,
             Self::Unschedulable
             | Self::Terminating
             | Self::NotReady

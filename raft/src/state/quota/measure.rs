@@ -100,7 +100,7 @@ fn amounts(
 }
 
 /// The spec of a pod that has not terminated.
-fn active_pod_spec(object: &Object) -> Option<&PodSpec> {
+pub(super) fn active_pod_spec(object: &Object) -> Option<&PodSpec> {
     let pod = pod(object)?;
     pod.spec.as_ref().filter(|_| !PodPhase::of(pod).is_terminal())
 }

@@ -1,6 +1,6 @@
 //! The admission handlers of namespaces, nodes and the other kinds that describe the cluster.
 
-use boss_proto::v1;
+use boss_proto::{extended_resources, v1};
 
 use super::{Handler, Request};
 use crate::admission::{
@@ -28,8 +28,27 @@ impl Handler for v1::Node {
     }
 
     fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        let stored = request.old::<Self>().and_then(|old| old.status.as_ref());
+        if let (Some(stored), Some(status)) = (stored, &mut self.status) {
+            if request.context.identity.node().is_some() {
+                // Agents of 0.4.0 drop the field.
+                extended_resources::keep_advertised(stored, status);
+            } else {
+                make_allocatable(stored, status);
+            }
+        }
         node::check_status(self.status.as_ref(), report);
         request.context.check_node_encryption(request.old(), self, report)
+    }
+}
+
+/// Makes a new capacity of extended resources allocatable, as the kubelet does, unless the update sets both.
+fn make_allocatable(stored: &v1::NodeStatus, status: &mut v1::NodeStatus) {
+    if status.capacity != stored.capacity
+        && status.allocatable == stored.allocatable
+        && let (Some(capacity), Some(allocatable)) = (&status.capacity, &mut status.allocatable)
+    {
+        allocatable.extended.clone_from(&capacity.extended);
     }
 }
 

@@ -26,7 +26,7 @@ impl Handler for CustomObject {
     fn mutate(&mut self, request: &Request<'_>, _report: &mut Report) {
         // Webhooks and policies see the defaults. `prepare` sets them too, and reports any error.
         let view = request.context.view;
-        let is_observed = webhooks::are_configured(view)
+        let is_observed = webhooks::has_reviewers(view)
             || view.list(Kind::AdmissionPolicy, None).next().is_some();
         if is_observed && let Ok(form) = form_of(self, request) {
             let unknown = run_step(self.encoded_len(), || form.normalize(self));

@@ -66,6 +66,18 @@ impl Handler for v1::StatefulSet {
 }
 
 impl Handler for v1::Job {
+    fn mutate(&mut self, request: &Request<'_>, _report: &mut Report) {
+        // Earlier releases ignored `managedBy`, and applying the same manifest again must succeed.
+        let mut preserved =
+            request.stored.iter().flat_map(|stored| stored.metadata().preserved_fields.keys());
+        if preserved.any(|path| path.ends_with("managedBy"))
+            && let (Some(spec), Some(Self { spec: Some(old), .. })) =
+                (&mut self.spec, request.old::<Self>())
+        {
+            spec.managed_by.clone_from(&old.managed_by);
+        }
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         workload::check_job(self.spec.as_ref(), report);
         if let Some(old) = request.old::<Self>() {

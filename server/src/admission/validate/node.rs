@@ -61,6 +61,9 @@ pub(crate) fn check_status(status: Option<&NodeStatus>, report: &mut Report) {
 }
 
 fn check_amounts(field: &str, list: Option<&ResourceList>, report: &mut Report) {
+    if let Some(list) = list {
+        super::extended_resources::check_list(field, list, report);
+    }
     if let Some(Err(error)) = list.map(Amounts::try_from) {
         report.add(format!("{field}.{}", error.field), error.source, "");
     }

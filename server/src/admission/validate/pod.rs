@@ -5,6 +5,7 @@ mod containers;
 mod credentials;
 mod downward;
 mod ephemeral;
+mod gates;
 mod lifecycle;
 mod network;
 mod network_groups;
@@ -61,7 +62,11 @@ pub(super) fn check_template(field: &str, spec: &PodSpec, report: &mut Report) {
     check_spec(None, &spec, &mut problems);
     check_implemented(None, &spec, &mut problems);
     if !spec.node_name.is_empty() {
-        problems.add("spec.nodeName", "can only be set by a binding", "remove the field");
+        problems.check("spec.nodeName", labels::check_value(&spec.node_name));
+    }
+    if boss_proto::shared_network::owner(&spec).is_some() {
+        let hint = "put the containers into one pod";
+        problems.add("spec.network.owner", "cannot be set in a template", hint);
     }
     report.merge(problems, "spec", field);
 }
@@ -116,6 +121,7 @@ fn check_spec(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Report) {
     check_resources("spec.resources", spec.resources.as_ref(), report);
     check_security(spec.security.as_ref(), report);
     placement::check(spec, report);
+    gates::check(spec, report);
     check_lifetime(spec, report);
     network::check(spec, report);
     volumes::check(&spec.volumes, report);
@@ -168,6 +174,7 @@ pub(crate) fn check_change(stored: &Pod, new: &Pod, report: &mut Report) {
     let is_extendable = is_extendable(new);
     let (Some(stored), Some(new)) = (&stored.spec, &new.spec) else { return };
     check_priority_change(stored, new, report);
+    gates::check_change(stored, new, report);
     if new.node_name != stored.node_name {
         report.add(
             "spec.nodeName",
@@ -363,6 +370,7 @@ fn check_lifetime(spec: &PodSpec, report: &mut Report) {
 
 pub(super) fn check_resources(field: &str, resources: Option<&Resources>, report: &mut Report) {
     let Some(resources) = resources else { return };
+    super::extended_resources::check(field, resources, report);
     let mut parse = |name: &str, list: Option<&v1::ResourceList>| {
         let list = list?;
         match Amounts::try_from(list) {

@@ -15,7 +15,7 @@ use crate::admission::{Report, webhooks::VARIABLES};
 /// The maximum number of webhooks in one configuration.
 const WEBHOOKS_MAX: usize = 256;
 /// The maximum number of match conditions of one webhook, and of one configuration.
-const CONDITIONS_MAX: usize = 64;
+pub(super) const CONDITIONS_MAX: usize = 64;
 const ALL_CONDITIONS_MAX: usize = 256;
 
 pub(crate) fn check(webhooks: &[Webhook], is_mutating: bool, report: &mut Report) {
@@ -80,7 +80,7 @@ fn check_webhook(webhook: &Webhook, report: &mut Report) {
     check_conditions(&webhook.match_conditions, report);
 }
 
-fn check_rule(field: &str, rule: &WebhookRule, report: &mut Report) {
+pub(super) fn check_rule(field: &str, rule: &WebhookRule, report: &mut Report) {
     for (name, values, wildcard) in [
         ("operations", &rule.operations, "*"),
         ("apiGroups", &rule.api_groups, "*"),
@@ -184,7 +184,7 @@ pub(crate) fn check_api_service(name: &str, api: &ApiService, report: &mut Repor
     }
 }
 
-fn check_choice(field: &str, value: &str, choices: &[&str], report: &mut Report) {
+pub(super) fn check_choice(field: &str, value: &str, choices: &[&str], report: &mut Report) {
     if !choices.contains(&value) {
         let problem = if value.is_empty() {
             "is missing".to_owned()

@@ -5,8 +5,9 @@ mod failure_policy;
 use boss_proto::{
     intent::RestartPolicy,
     labels,
-    limits::{COMPLETIONS_MAX, INDEXED_COMPLETIONS_MAX, REPLICAS_MAX},
+    limits::{COMPLETIONS_MAX, INDEXED_COMPLETIONS_MAX, NAME_LEN_MAX, REPLICAS_MAX},
     percent::Count,
+    scheduling::with_directives_of,
     selector,
     v1::{
         self, CronJobSpec, DaemonSetSpec, DeploymentSpec, JobSpec, LabelRequirement, LabelSelector,
@@ -61,6 +62,7 @@ pub(crate) fn check_daemon_set(spec: Option<&DaemonSetSpec>, report: &mut Report
     let Some(spec) = require_spec(spec, report) else { return };
     check_template(TEMPLATE, spec.template.as_ref(), &[RestartPolicy::Always], report);
     check_selector(spec.selector.as_ref(), spec.template.as_ref(), report);
+    check_no_node_name(spec.template.as_ref(), report);
     let strategy = spec.update_strategy.clone().unwrap_or_default();
     match (strategy.r#type.as_str(), &strategy.rolling_update) {
         ("RollingUpdate", rolling_update) => {
@@ -122,12 +124,17 @@ pub(crate) fn check_cron_job(spec: Option<&CronJobSpec>, report: &mut Report) {
 
 /// Rejects changes to the fields by which a Job counts its pods.
 pub(crate) fn check_job_change(stored: &v1::Job, new: &v1::Job, report: &mut Report) {
+    let has_started = stored.status.as_ref().is_some_and(|status| status.start_time.is_some());
     let stored = stored.spec.clone().unwrap_or_default();
     let new = new.spec.clone().unwrap_or_default();
+    let is_template_kept = stored.template == new.template
+        || (stored.suspend && !has_started && differ_only_in_scheduling(&stored, &new));
+    let is_scaled = new.completion_mode == "Indexed" && new.completions == new.parallelism;
     let hint = "delete the job and create another one";
     for (field, changed) in [
-        ("spec.template", stored.template != new.template),
-        ("spec.completions", stored.completions != new.completions),
+        ("spec.template", !is_template_kept),
+        ("spec.managedBy", stored.managed_by != new.managed_by),
+        ("spec.completions", stored.completions != new.completions && !is_scaled),
         ("spec.completionMode", stored.completion_mode != new.completion_mode),
         // The policy may be added later: older servers dropped the field, and reapplying
         // the same manifest must succeed.
@@ -141,6 +148,20 @@ pub(crate) fn check_job_change(stored: &v1::Job, new: &v1::Job, report: &mut Rep
             report.add(field, "cannot change", hint);
         }
     }
+}
+
+/// A queue sets the labels, annotations and scheduling directives of a suspended Job's pods.
+fn differ_only_in_scheduling(stored: &JobSpec, new: &JobSpec) -> bool {
+    let [stored, new] = [stored, new].map(|job| job.template.as_ref()?.spec.as_ref());
+    stored.zip(new).is_some_and(|(stored, new)| with_directives_of(stored, new) == *stored)
+}
+
+fn is_controller_name(name: &str) -> bool {
+    let is_path = |path: &str| !path.is_empty() && path.chars().all(|c| c.is_ascii_graphic());
+    name.len() <= NAME_LEN_MAX
+        && name
+            .split_once('/')
+            .is_some_and(|(domain, path)| labels::check_dns_name(domain).is_ok() && is_path(path))
 }
 
 /// Rejects changes to a selector, which determines the workload's pods.
@@ -248,6 +269,15 @@ pub(super) fn check_labels(field: &str, selector: &LabelSelector, report: &mut R
     }
 }
 
+/// For the kinds whose controller chooses the nodes.
+pub(super) fn check_no_node_name(template: Option<&PodTemplateSpec>, report: &mut Report) {
+    let spec = template.and_then(|template| template.spec.as_ref());
+    if spec.is_some_and(|spec| !spec.node_name.is_empty()) {
+        let field = format!("{TEMPLATE}.spec.nodeName");
+        report.add(field, "is not supported in this kind", "use nodeSelector");
+    }
+}
+
 fn check_requirement(field: &str, requirement: &LabelRequirement, report: &mut Report) {
     report.check(format!("{field}.key"), labels::check_key(&requirement.key));
     for value in &requirement.values {
@@ -297,6 +327,10 @@ fn check_job_spec(field: &str, spec: &JobSpec, report: &mut Report) {
     let restart_policies = [RestartPolicy::Never, RestartPolicy::OnFailure];
     check_template(&format!("{field}.template"), spec.template.as_ref(), &restart_policies, report);
     failure_policy::check(field, spec, report);
+    if !spec.managed_by.is_empty() && !is_controller_name(&spec.managed_by) {
+        let hint = format!("use up to {NAME_LEN_MAX} characters, such as example.com/controller");
+        report.add(format!("{field}.managedBy"), "is not a domain with a path", hint);
+    }
     check_max(&format!("{field}.parallelism"), spec.parallelism, REPLICAS_MAX, report);
     let completions = format!("{field}.completions");
     match spec.completion_mode.as_str() {

@@ -9,14 +9,14 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View, feasible::selects};
 
-use super::versions::Version;
+use super::{bindings, versions::Version};
 
 pub(super) const MUTATING: Kind = Kind::MutatingWebhookConfiguration;
 pub(super) const VALIDATING: Kind = Kind::ValidatingWebhookConfiguration;
-/// No webhook may prevent its own removal, a revocation, or the servers' own bookkeeping.
-const EXEMPT_KINDS: [Kind; 8] = [
-    MUTATING,
-    VALIDATING,
+/// No webhook or policy may prevent its own removal, a revocation, or the servers' own bookkeeping.
+pub(super) const EXEMPT_KINDS: [Kind; 8] = [
+    Kind::ValidatingAdmissionPolicy,
+    Kind::ValidatingAdmissionPolicyBinding,
     Kind::AuditHead,
     Kind::CertificateSigningRequest,
     Kind::ControlPlane,
@@ -66,16 +66,23 @@ pub(crate) fn are_configured(view: &View) -> bool {
     configurations(view).next().is_some()
 }
 
-/// Whether a webhook has a rule for this operation on objects of this kind.
+/// Whether the cluster has any admission webhook or any binding of a ValidatingAdmissionPolicy.
+pub(crate) fn has_reviewers(view: &View) -> bool {
+    are_configured(view) || view.list(Kind::ValidatingAdmissionPolicyBinding, None).next().is_some()
+}
+
+/// Whether a webhook or a bound policy has a rule for this operation on objects of this kind.
 pub(crate) fn any_rule_matches(view: &View, kind: Kind, operation: Operation) -> bool {
     !find(view, kind, operation, "").is_empty()
+        || !bindings::find(view, kind, operation, "").is_empty()
 }
 
 /// Returns the configurations that may change a new pod in this namespace.
 pub(crate) fn pod_mutators<'v>(view: &'v View, namespace: &str) -> Vec<&'v Key> {
     let mut matches = find(view, Kind::Pod, Operation::Create, "");
     matches.retain(|found| {
-        found.configuration.kind == MUTATING && selects_namespace(view, found.webhook, namespace)
+        found.configuration.kind == MUTATING
+            && selects_namespace(view, found.webhook.namespace_selector.as_ref(), namespace)
     });
     matches.into_iter().map(|found| found.configuration).collect()
 }
@@ -88,7 +95,10 @@ pub(super) fn find<'v>(
     subresource: &str,
 ) -> Vec<Match<'v>> {
     let mut matches = Vec::new();
-    if !are_configured(view) || EXEMPT_KINDS.contains(&kind) {
+    if !are_configured(view)
+        || EXEMPT_KINDS.contains(&kind)
+        || [MUTATING, VALIDATING].contains(&kind)
+    {
         return matches;
     }
     let versions = Version::all(view, kind);
@@ -121,7 +131,12 @@ fn webhooks_of(record: &Record) -> &[Webhook] {
     }
 }
 
-fn matches_resource(rule: &WebhookRule, kind: Kind, version: &Version, subresource: &str) -> bool {
+pub(super) fn matches_resource(
+    rule: &WebhookRule,
+    kind: Kind,
+    version: &Version,
+    subresource: &str,
+) -> bool {
     let scope = if kind.is_namespaced() { "Namespaced" } else { "Cluster" };
     let [group, version, plural] = version.names();
     is_match(&rule.scope, scope)
@@ -133,7 +148,7 @@ fn matches_resource(rule: &WebhookRule, kind: Kind, version: &Version, subresour
         })
 }
 
-fn contains(patterns: &[String], value: &str) -> bool {
+pub(super) fn contains(patterns: &[String], value: &str) -> bool {
     patterns.iter().any(|pattern| is_match(pattern, value))
 }
 
@@ -141,24 +156,24 @@ fn is_match(pattern: &str, value: &str) -> bool {
     pattern == "*" || pattern == value
 }
 
-/// Whether the webhook's selectors match. `objects` are the new and the stored object.
+/// Whether a namespace selector and an object selector match. `objects` are the new and the stored object.
 pub(super) fn is_selected(
     view: &View,
-    webhook: &Webhook,
+    [namespaces, labels]: [Option<&LabelSelector>; 2],
     key: &Key,
     objects: [Option<&Object>; 2],
 ) -> bool {
     let is_in_namespace = if key.kind == Kind::Namespace {
-        selects_any(webhook.namespace_selector.as_ref(), objects.into_iter().flatten().take(1))
+        selects_any(namespaces, objects.into_iter().flatten().take(1))
     } else {
-        key.namespace.is_empty() || selects_namespace(view, webhook, &key.namespace)
+        key.namespace.is_empty() || selects_namespace(view, namespaces, &key.namespace)
     };
-    is_in_namespace && selects_any(webhook.object_selector.as_ref(), objects.into_iter().flatten())
+    is_in_namespace && selects_any(labels, objects.into_iter().flatten())
 }
 
-fn selects_namespace(view: &View, webhook: &Webhook, name: &str) -> bool {
+fn selects_namespace(view: &View, selector: Option<&LabelSelector>, name: &str) -> bool {
     let namespace = view.get(&Key::cluster(Kind::Namespace, name)).map(|record| &*record.object);
-    selects_any(webhook.namespace_selector.as_ref(), namespace.into_iter())
+    selects_any(selector, namespace.into_iter())
 }
 
 fn selects_any<'o>(
@@ -169,7 +184,7 @@ fn selects_any<'o>(
         || objects.any(|object| selects(selector, &labels_of(object)))
 }
 
-fn labels_of(object: &Object) -> BTreeMap<String, String> {
+pub(super) fn labels_of(object: &Object) -> BTreeMap<String, String> {
     let Some(metadata) = object.metadata() else { return BTreeMap::new() };
     let mut labels = metadata.labels.clone();
     if object.kind() == Some(Kind::Namespace) {

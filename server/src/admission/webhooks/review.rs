@@ -15,10 +15,12 @@ use serde_json::{Value, json};
 
 use super::{
     SOURCE_PREFIX,
+    bindings::{self, Binding},
     calls::{Call, Calls, pending, try_all},
     copy_registry_fields,
     matching::{self, MUTATING, Match, Operation, VALIDATING},
     response::AdmissionResponse,
+    token_volume,
     versions::Version,
 };
 use crate::{
@@ -27,7 +29,7 @@ use crate::{
     auth::{Identity, Role},
 };
 
-/// A request for which at least one webhook has a rule.
+/// A request for which at least one webhook or bound policy has a rule.
 pub(super) struct Review<'a> {
     pub(super) view: &'a View,
     pub(super) identity: &'a Identity,
@@ -35,6 +37,7 @@ pub(super) struct Review<'a> {
     pub(super) operation: Operation,
     pub(super) subresource: &'static str,
     pub(super) matches: Vec<Match<'a>>,
+    pub(super) bindings: Vec<Binding<'a>>,
     pub(super) calls: Option<&'a Calls>,
     pub(super) dry_run: bool,
     pub(super) grace_period_seconds: Option<u32>,
@@ -60,13 +63,15 @@ impl<'a> Review<'a> {
             return None;
         }
         let matches = matching::find(view, key.kind, operation, subresource);
-        (!matches.is_empty()).then(|| Self {
+        let bindings = bindings::find(view, key.kind, operation, subresource);
+        (!matches.is_empty() || !bindings.is_empty()).then(|| Self {
             view,
             identity,
             key,
             operation,
             subresource,
             matches,
+            bindings,
             calls: None,
             dry_run: false,
             grace_period_seconds: None,
@@ -100,8 +105,9 @@ impl<'a> Review<'a> {
         Ok(changes)
     }
 
-    /// Calls the validating webhooks in parallel.
+    /// Evaluates the policies, and then calls the validating webhooks in parallel.
     pub(super) fn validate(&mut self) -> Result<(), Refusal> {
+        self.check_policies()?;
         try_all(self.matches_of(VALIDATING).iter().map(|found| self.call(found))).map(drop)
     }
 
@@ -110,7 +116,7 @@ impl<'a> Review<'a> {
     }
 
     /// The version in which a custom object was submitted. Other requests match in every version.
-    fn request_version(&self) -> Option<Version> {
+    pub(super) fn request_version(&self) -> Option<Version> {
         Version::of(self.view, self.object.as_ref()?)
     }
 
@@ -124,7 +130,9 @@ impl<'a> Review<'a> {
     /// Returns the response of a webhook that allows the request, or `None` if it is skipped.
     fn call(&mut self, found: &Match<'_>) -> Result<Option<AdmissionResponse>, Refusal> {
         let webhook = found.webhook;
-        if !matching::is_selected(self.view, webhook, self.key, [self.object.as_ref(), self.old]) {
+        let selectors = [webhook.namespace_selector.as_ref(), webhook.object_selector.as_ref()];
+        if !matching::is_selected(self.view, selectors, self.key, [self.object.as_ref(), self.old])
+        {
             return Ok(None);
         }
         let Some(version) = self.version_for(found) else { return Ok(None) };
@@ -170,10 +178,14 @@ impl<'a> Review<'a> {
         };
         let object =
             self.object.as_ref().ok_or_else(|| failed("the operation stores no object"))?;
-        let converted = version.convert(calls, object)?;
+        let exposed = token_volume::expose(object);
+        let converted = version.convert(calls, exposed.as_ref().unwrap_or(object))?;
         let mut patched = version
             .patch(&converted, self.subresource, &patch)
             .map_err(|error| failed(&error.to_string()))?;
+        if exposed.is_some() {
+            token_volume::hide(&mut patched);
+        }
         if let Some(requested) = self.request_version() {
             patched = requested.convert(calls, &patched)?.into_owned();
         }
@@ -202,9 +214,11 @@ impl<'a> Review<'a> {
     }
 
     /// Builds the `AdmissionRequest`.
-    fn request(&self, calls: &Calls, version: &Version) -> Result<Value, Refusal> {
+    pub(super) fn request(&self, calls: &Calls, version: &Version) -> Result<Value, Refusal> {
         let export = |object: &Object| {
-            version.convert(calls, object).map(|object| version.export(&object, self.subresource))
+            let exposed = token_volume::expose(object);
+            let converted = version.convert(calls, exposed.as_ref().unwrap_or(object))?;
+            Ok::<_, Refusal>(version.export(&converted, self.subresource))
         };
         let object = self.object.as_ref().map(export).transpose()?.or_else(|| self.body.clone());
         let old = self.old.map(export).transpose()?;

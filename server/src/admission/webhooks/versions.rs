@@ -36,6 +36,23 @@ impl Version {
             .map(Self::Custom)
     }
 
+    /// Looks up a served kind by its names in manifests.
+    pub(super) fn find(view: &View, api_version: &str, kind: &str) -> Option<Self> {
+        match view.catalog().find(api_version, kind) {
+            Some(definition) => CustomForm::find(definition, api_version).map(Self::Custom),
+            None => Form::all()
+                .find(|form| form.api_version() == api_version && form.kind().as_str() == kind)
+                .map(Self::BuiltIn),
+        }
+    }
+
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Self::BuiltIn(form) => form.kind(),
+            Self::Custom(form) => form.definition().kind(),
+        }
+    }
+
     /// Returns the group, the version and the resource.
     pub(super) fn names(&self) -> [&str; 3] {
         match self {

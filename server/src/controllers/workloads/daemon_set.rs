@@ -157,6 +157,7 @@ fn is_temporary(rejected: &Rejected) -> bool {
         Rejected::Unschedulable
         | Rejected::NotReady
         | Rejected::Resources { .. }
+        | Rejected::ExtendedResource { .. }
         | Rejected::Full { .. } => true,
         Rejected::Taint { taint } => taint.starts_with(failing_nodes::TAINT),
         _ => false,

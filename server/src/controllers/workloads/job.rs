@@ -39,6 +39,8 @@ const BACKOFF_MAX_MS: u64 = 6 * 60 * 1_000;
 pub(super) const COMPLETE: &str = "Complete";
 pub(super) const FAILED: &str = "Failed";
 const SUSPENDED: &str = "Suspended";
+/// The value of `managedBy` that names this controller.
+const MANAGER: &str = "kubernetes.io/job-controller";
 
 /// The Job controller.
 pub(crate) struct Jobs;
@@ -54,6 +56,14 @@ impl Workload for Jobs {
         let Some(spec) = job.spec.as_ref().filter(|_| !input.record.is_terminating()) else {
             return plan;
         };
+        if !spec.managed_by.is_empty() && spec.managed_by != MANAGER {
+            if let Some(status) = &job.status
+                && finished_condition(Some(status)).is_some()
+            {
+                JobSync { input, job, spec, owned: &[] }.delete_after_ttl(status, &mut plan);
+            }
+            return plan;
+        }
         ownership::claim(input.view, input.record, Kind::Pod, &mut plan);
         if !plan.steps.is_empty() {
             return plan;
@@ -115,9 +125,12 @@ impl JobSync<'_> {
         status.active = saturating_u32(active.len());
         let is_ready = |record: &&&Arc<Record>| record.is_pod_matching(|pod| pod.is_ready);
         status.ready = saturating_u32(active.iter().filter(is_ready).count());
+        let removed = self.drop_removed_indexes(status, &active);
         if finished_condition(Some(status)).is_some() {
             self.delete_pods(&active, plan);
             self.delete_after_ttl(status, plan);
+        } else if !removed.is_empty() {
+            self.exclude_from_counts(&removed, plan);
         } else if let Some((reason, message)) = self.failure(status, &active, plan) {
             self.finish(status, FAILED, reason, &message);
         } else if self.is_done(status, &active) {
@@ -134,6 +147,26 @@ impl JobSync<'_> {
             status.start_time.get_or_insert_with(|| timestamp(self.input.now_ms));
             self.scale(status, &active, plan);
         }
+    }
+
+    /// Forgets the indexes that an indexed Job has lost by scaling down, and returns their pods.
+    fn drop_removed_indexes<'p>(
+        &self,
+        status: &mut JobStatus,
+        active: &[&'p Arc<Record>],
+    ) -> Vec<&'p Arc<Record>> {
+        let may_have_scaled = is_indexed(self.spec)
+            && self.input.record.metadata().generation > 1
+            && finished_condition(Some(status)).is_none();
+        let Some(end) = self.spec.completions.filter(|_| may_have_scaled) else {
+            return Vec::new();
+        };
+        let mut completed = indexes::parse(&status.completed_indexes);
+        if !completed.split_off(&end).is_empty() {
+            status.succeeded = saturating_u32(completed.len());
+            status.completed_indexes = indexes::format(&completed);
+        }
+        active.iter().copied().filter(|pod| index_of(pod) >= Some(end)).collect()
     }
 
     /// Returns whether all servers store the newer status fields and remove the finalizer.

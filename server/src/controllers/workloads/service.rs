@@ -6,6 +6,7 @@ use std::{cell::OnceCell, collections::HashSet, sync::Arc};
 
 use boss_base::bugs::{self, Bug};
 use boss_proto::{
+    api_service,
     intent::{NetworkMode, RunState},
     key::Key,
     kind::Kind,
@@ -51,7 +52,10 @@ impl Workload for Services {
     fn plan(input: PlanInput<'_>) -> Plan {
         let mut plan = Plan::default();
         let Some(service) = Service::from_object(&input.record.object) else { return plan };
-        let Some(spec) = &service.spec else { return plan };
+        let Some(spec) = service.spec.as_ref().filter(|_| !api_service::is_built_in(service))
+        else {
+            return plan;
+        };
         let mut status = service.status.clone().unwrap_or_default();
         let pods = selected_pods(input.view, &input.record.key.namespace, spec);
         let ranges = NodeRanges::new(input.view);
@@ -72,7 +76,12 @@ impl Workload for Services {
     fn affected_by(view: &View, event: &Event) -> Option<Vec<Key>> {
         let is_node = event.record.kind() == Kind::Node;
         let namespace = (!is_node).then_some(&*event.record.key.namespace);
-        let mut services = view.list(Kind::Service, namespace).peekable();
+        let has_selector = |record: &&Arc<Record>| {
+            let spec =
+                Service::from_object(&record.object).and_then(|service| service.spec.as_ref());
+            spec.is_some_and(|spec| !spec.selector.is_empty())
+        };
+        let mut services = view.list(Kind::Service, namespace).filter(has_selector).peekable();
         let current = (event.kind != EventKind::Deleted).then_some(&*event.record);
         let before = event.previous.as_deref();
         let cidrs = |record: Option<&Record>| {
@@ -90,7 +99,7 @@ impl Workload for Services {
         let selects_pod = |record: &&Arc<Record>| {
             let spec =
                 Service::from_object(&record.object).and_then(|service| service.spec.as_ref());
-            spec.filter(|spec| !spec.selector.is_empty()).is_some_and(|spec| {
+            spec.is_some_and(|spec| {
                 let mut pods = [current, before].into_iter().flatten();
                 pods.any(|pod| pod.is_pod_matching(|pod| pod.labels.includes_all(&spec.selector)))
             })

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{AuthorizedPod, PodsService};
 use crate::{
-    admission::webhooks::{Connect, are_configured},
+    admission::webhooks::{Connect, has_reviewers},
     error::Error,
 };
 
@@ -54,7 +54,7 @@ impl PodsService {
         connection: Connection<'_>,
     ) -> Result<(), Error> {
         let view = self.reads.view();
-        if !are_configured(&view) {
+        if !has_reviewers(&view) {
             return Ok(());
         }
         let (subresource, mut options) = connection.describe();
