@@ -32,11 +32,16 @@ impl Docker {
     /// Runs a test with one server and one node, in a network namespace of its own. Without the
     /// clients, the test is reported as skipped.
     pub fn test(scenario: impl AsyncFnOnce(&mut Self) + Send) {
+        Self::test_on(1, scenario);
+    }
+
+    /// Like [`Self::test`], with this many nodes.
+    pub fn test_on(nodes: usize, scenario: impl AsyncFnOnce(&mut Self) + Send) {
         if !binaries::has_tool("tools/docker-clients/complete") {
             skip::missing("the Docker clients are not installed: run `make deps`");
         } else if requirements::are_met(&[]) {
             let placement = Placement::Isolated(Isolation::default());
-            let spec = Spec { servers: 1, placement, ..Spec::default() };
+            let spec = Spec { servers: 1, nodes, placement, ..Spec::default() };
             let test = async || {
                 let mut docker = Box::pin(Self::start(spec)).await;
                 Box::pin(scenario(&mut docker)).await;

@@ -47,7 +47,12 @@ impl EchoServer {
     #[must_use]
     pub fn port_forward_request(&self, pod: &str) -> v1::PortForwardStart {
         let port = self.port.into();
-        v1::PortForwardStart { namespace: NAMESPACE.to_owned(), name: pod.to_owned(), port }
+        v1::PortForwardStart {
+            namespace: NAMESPACE.to_owned(),
+            name: pod.to_owned(),
+            port,
+            udp_port: 0,
+        }
     }
 }
 

@@ -34,11 +34,13 @@ pub mod proxy;
 mod raw_netlink;
 mod reconciler;
 mod request;
+mod reservations;
 pub(crate) mod resolv_conf;
 mod resolved;
 mod rules;
 mod service_links;
 mod services;
+mod sharing;
 mod snapshot;
 mod tcp_probe;
 mod updates;
@@ -215,7 +217,7 @@ impl Networks {
             Some(pool) => pool,
             empty => empty.insert(Pool::start(&self.0)?),
         };
-        let created = pool.take(&self.0).await?;
+        let created = pool.take(&self.0, uid).await?;
         self.0.set_desired_rules(uid, &mut request);
         let (group, is_new) = self.0.link_group_for(&request.policy);
         let needs_rules = is_new || !request.ports.is_empty();
@@ -275,12 +277,13 @@ impl Networks {
 
     /// Releases the pod's network. It is removed in the background.
     pub fn release(&self, uid: &Uid) {
-        let Some(assignment) = self.0.unassign(uid) else { return };
+        let Some((assignment, was_shared)) = self.0.unassign(uid) else { return };
         let shared = Arc::clone(&self.0);
         let tasks = &self.0.settings.tasks;
         let work = tasks.clone();
         tasks.spawn("network removal", OnExit::Log, async move {
-            let removed = work.run_blocking("network removal", move || shared.remove(&assignment));
+            let removed = work
+                .run_blocking("network removal", move || shared.remove(&assignment, was_shared));
             if let Ok(Err(error)) = removed.await {
                 tracing::warn!(%error, "cannot remove the network of a pod");
             }
@@ -373,6 +376,8 @@ impl Networks {
         self.0.check_pod_cidr();
         self.0.report(Problem::LoopbackAddress, unreachable);
         if has_changed {
+            // Pods that join a network group may be waiting for these addresses.
+            self.0.policy_source.send_modify(|_| {});
             self.apply("the routes to pods of other nodes", NetworkManager::apply_pending).await;
         }
     }

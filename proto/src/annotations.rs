@@ -6,7 +6,8 @@ pub const GRACE: &str = "boss.dev/deletion-grace-period-seconds";
 /// The number of the signal with which a stop begins. It overrides the containers' stop signals.
 pub const STOP_SIGNAL: &str = "boss.dev/stop-signal";
 
-/// Indicates that the pod's creator is about to attach and needs all of its output.
+/// Indicates that the pod's creator is about to attach and needs all of its output. As the label of
+/// a command, it indicates that its starter reconnects after an outage.
 pub const AWAITS_ATTACH: &str = "boss.dev/awaits-attach";
 
 /// Makes `bossctl stop` delete the pod. Set by `bossctl run --rm`.
@@ -19,6 +20,10 @@ pub const EXTENDABLE: &str = "boss.dev/extendable";
 /// If `true`, the pod's empty claims and disk-backed emptyDir volumes are populated with the
 /// image's files at their mount path.
 pub const POPULATE_VOLUMES: &str = "boss.dev/populate-volumes";
+
+/// The attributes of a container of the Docker Engine API. As in Docker, it has the file
+/// `/.dockerenv`, and setuid programs work on its claims.
+pub const DOCKER_CONTAINER: &str = "boss.dev/docker-container";
 
 /// The container to use when a request names none, as in Kubernetes.
 pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";

@@ -271,6 +271,8 @@ pub fn obstacle(spec: &PodSpec) -> Option<&'static str> {
         .flat_map(|resources| resources.requests.iter().chain(&resources.limits));
     if lists.any(|list| !matches!(list.gpu.as_str(), "" | "0")) {
         Some("the state of its GPU cannot be saved")
+    } else if crate::shared_network::owner(spec).is_some() {
+        Some("it uses the network of another pod")
     } else {
         None
     }

@@ -1,9 +1,21 @@
 //! `spec.network.groups`, read the same way by servers, nodes and gateways.
 
+use std::net::Ipv4Addr;
+
 use crate::v1::{NetworkGroup, Pod};
 
 /// The group of the pods that list none. It does not isolate its members, and has no aliases.
 pub const DEFAULT: &str = "default";
+
+/// The condition of a member that holds the address in its status, even if no container runs yet.
+pub const ADDRESS_CONDITION: &str = "PodReadyToStartContainers";
+
+/// Returns the address at which members reach a pod with this alias. A public address is not
+/// accepted, because the pod would receive the members' traffic to the internet.
+#[must_use]
+pub fn static_address(alias: &str) -> Option<Ipv4Addr> {
+    alias.parse().ok().filter(Ipv4Addr::is_private)
+}
 
 /// Returns the groups that a pod lists.
 #[must_use]

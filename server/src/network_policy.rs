@@ -27,13 +27,16 @@ use boss_raft::Handle;
 use futures_util::stream::BoxStream;
 use tonic::{Request, Status};
 
-pub(crate) use self::rules::policies_selecting;
 use self::{
     peer_feed::{PeerFeed, SharedDirectory},
     peers::Peer,
     shared::SharedQueries,
     stale::StaleQuery,
     stream::NodeStream,
+};
+pub(crate) use self::{
+    peers::{address, group_members},
+    rules::policies_selecting,
 };
 use crate::{
     admission::network_encryption,
@@ -87,6 +90,7 @@ impl NetworkRulesService {
 /// Whether the pod has a network of its own, to which policies apply.
 pub(crate) fn has_own_network(pod: &Pod) -> bool {
     network_mode(pod) == NetworkMode::Nat.as_str()
+        && pod.spec.as_ref().and_then(boss_proto::shared_network::owner).is_none()
 }
 
 /// Whether the pod uses its node's network, where no policy applies.

@@ -34,6 +34,7 @@ mod kills;
 mod limits;
 mod machines;
 mod moves;
+mod networks;
 mod pools;
 mod programs;
 mod run_states;
@@ -63,6 +64,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
         limits::OPERATIONS,
         machines::OPERATIONS,
         moves::OPERATIONS,
+        networks::OPERATIONS,
         pools::OPERATIONS,
         programs::OPERATIONS,
         run_states::OPERATIONS,

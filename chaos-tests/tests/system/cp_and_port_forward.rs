@@ -130,8 +130,12 @@ async fn port_forward_carries_data_and_half_closes_in_both_directions() {
         done = tokio::time::timeout(Duration::from_secs(60), client) => done.expect("forwarding finishes in time"),
     }
 
-    let start =
-        v1::PortForwardStart { namespace: "default".to_owned(), name: "host".to_owned(), port: 1 };
+    let start = v1::PortForwardStart {
+        namespace: "default".to_owned(),
+        name: "host".to_owned(),
+        port: 1,
+        udp_port: 0,
+    };
     let refused = cluster.client(1).port_forward(start).await.err().expect("the port is closed");
     assert!(refused.to_string().contains("port 1"), "{refused}");
 }

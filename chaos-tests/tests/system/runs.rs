@@ -165,10 +165,11 @@ async fn exec_accepts_long_arguments_and_a_timed_out_exec_never_runs() {
     let bossctl = Bossctl::of(&cluster);
     bossctl.succeed(&["run", "-d", "--name", "web", IMAGE, "sleep", "300"]).await;
     let long = "x".repeat(120_000);
-    let args = ["exec", "web", "sh", "-c", "echo ${#0} ${#3}", &long, &long, &long, &long];
+    let args =
+        [&["exec", "web", "sh", "-c", "echo ${#0} ${#9}"][..], &[long.as_str(); 10]].concat();
     assert_eq!(bossctl.succeed(&args).await, "120000 120000\n");
     let refused = bossctl.run(&[&args[..], &[&long]].concat()).await;
-    assert!(refused.stderr.contains("the limit is 524288"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("the limit is 1310720"), "{}", refused.stderr);
 
     let agent = cluster.node(0).expect("the agent was started");
     agent.signal(Signal::SIGSTOP);

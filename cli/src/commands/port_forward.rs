@@ -54,6 +54,7 @@ pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Fa
             namespace: session.namespace.clone(),
             name: String::new(),
             port: ports.remote.into(),
+            udp_port: 0,
         };
         let destination = match (kind, &pods) {
             (Kind::Service, _) => {
@@ -154,6 +155,7 @@ fn choose_endpoint(
     };
     let endpoint = endpoints[(random % count) as usize];
     Ok(v1::PortForwardStart {
+        udp_port: 0,
         namespace: service
             .metadata
             .as_ref()

@@ -43,10 +43,24 @@ impl Sandbox {
     /// # Ok(()) }
     /// ```
     pub async fn dial(&self, port: u16) -> Result<PortStream, Error> {
+        self.connect_port(v1::PortForwardStart { port: port.into(), ..Default::default() }).await
+    }
+
+    /// Connects to a UDP port at the pod's address. In both directions, each datagram follows its
+    /// length in four big-endian bytes.
+    ///
+    /// # Errors
+    /// [`Error::Infrastructure`] as for [`Sandbox::spawn`].
+    pub async fn dial_udp(&self, port: u16) -> Result<PortStream, Error> {
+        self.connect_port(v1::PortForwardStart { udp_port: port.into(), ..Default::default() })
+            .await
+    }
+
+    async fn connect_port(&self, port: v1::PortForwardStart) -> Result<PortStream, Error> {
         let start = v1::PortForwardStart {
             namespace: self.key.namespace.clone(),
             name: self.key.name.clone(),
-            port: port.into(),
+            ..port
         };
         let (input, output) = match self.client.port_forward(start).await {
             Ok(connection) => connection,

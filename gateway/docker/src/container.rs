@@ -24,7 +24,7 @@ pub(crate) const ID_LABEL: &str = "boss.dev/docker-id";
 /// The label with the [object name](ids::object_name) of the container's current name.
 pub(crate) const NAME_LABEL: &str = "boss.dev/docker-name";
 /// The annotation with the [`Record`].
-pub(crate) const RECORD_ANNOTATION: &str = "boss.dev/docker-container";
+pub(crate) const RECORD_ANNOTATION: &str = boss_proto::annotations::DOCKER_CONTAINER;
 
 /// What Docker clients read back, and a pod has no fields for.
 #[derive(Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Schedules a container on the client's machine, for the options that refer to that machine.
 
 use boss_base::proc_stat;
-use boss_client::Error as ApiError;
-use boss_proto::v1;
+use boss_client::{Error as ApiError, WriteOptions};
+use boss_proto::{object::Resource, v1};
 
 use crate::{
     engine::Engine,
@@ -50,6 +50,13 @@ pub(crate) async fn require(
     pod.spec.get_or_insert_default().affinity.get_or_insert_default().required =
         vec![v1::NodeSelectorTerm { match_expressions: vec![requirement] }];
     Ok(nodes)
+}
+
+/// Whether admission refuses this field of a new pod. The real request reports all other problems.
+pub(crate) async fn is_denied(engine: &Engine, pod: &v1::Pod, field: &str) -> bool {
+    let options = WriteOptions { dry_run: true, ..Default::default() };
+    let admitted = Box::pin(engine.client.create_with(pod.clone().into_object(), &options));
+    admitted.await.is_err_and(|error| Error::from(error).message.contains(field))
 }
 
 pub(crate) fn hostname() -> String {

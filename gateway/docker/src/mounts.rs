@@ -5,8 +5,7 @@ mod parse;
 
 use std::{collections::BTreeSet, path::Path};
 
-use boss_client::WriteOptions;
-use boss_proto::{annotations::POPULATE_VOLUMES, object::Resource, v1};
+use boss_proto::{annotations::POPULATE_VOLUMES, v1};
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -31,6 +30,8 @@ const MOUNTS_MAX: usize = 64;
 pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Result<Vec<Bind>> {
     let (mounts, inherits_binds) = requested(engine, &container.config).await?;
     if mounts.is_empty() {
+        // A service with volumes may join this one's network, and then needs the same node.
+        prefer_nodes_of_volumes(engine, container).await;
         return Ok(Vec::new());
     }
     let metadata = container.pod.metadata.get_or_insert_default();
@@ -55,7 +56,8 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
         binds = checked?;
         binds::add_to_pod(container.pod.spec.get_or_insert_default(), &binds);
     }
-    prefer_node_of_project(engine, container).await;
+    prefer_node_of_project(container);
+    prefer_nodes_of_volumes(engine, container).await;
     for settings in others.values().filter_map(Mount::volume) {
         Volume::ensure(engine, settings).await?;
     }
@@ -201,10 +203,7 @@ async fn add_host_paths(engine: &Engine, pod: &mut v1::Pod, binds: &Mounts) -> R
         Err(error) if error.status == StatusCode::BAD_REQUEST => return Ok(false),
         found => drop(found?),
     }
-    let options = WriteOptions { dry_run: true, ..Default::default() };
-    let admitted = Box::pin(engine.client.create_with(candidate.clone().into_object(), &options));
-    // The real request reports all other problems.
-    if admitted.await.is_err_and(|error| Error::from(error).message.contains("hostPath")) {
+    if local_node::is_denied(engine, &candidate, "hostPath").await {
         return Ok(false);
     }
     *pod = *candidate;
@@ -212,10 +211,8 @@ async fn add_host_paths(engine: &Engine, pod: &mut v1::Pod, binds: &Mounts) -> R
 }
 
 /// Keeps the mounts of a Compose project on one node, because a later service may need several.
-async fn prefer_node_of_project(engine: &Engine, container: &mut Container) {
+fn prefer_node_of_project(container: &mut Container) {
     let Some(project) = container.config["Labels"][PROJECT_LABEL].as_str() else { return };
-    // Volumes outlive the project's containers. A caller without volumes may not be allowed to list them.
-    let nodes = Volume::nodes_with(engine, PROJECT_LABEL, project).await.unwrap_or_default();
     let label = ("boss.dev/docker-project".to_owned(), ids::object_name(project));
     container.pod.metadata.get_or_insert_default().labels.extend([label.clone()]);
     let term = v1::PodAffinityTerm {
@@ -229,7 +226,15 @@ async fn prefer_node_of_project(engine: &Engine, container: &mut Container) {
     let affinity = container.pod.spec.get_or_insert_default().affinity.get_or_insert_default();
     let preferred = &mut affinity.pod_affinity.get_or_insert_default().preferred;
     preferred.push(v1::PreferredPodTerm { weight: 100, pod_affinity_term: Some(term) });
+}
+
+/// Prefers the nodes that have the volumes of a Compose project, which outlive its containers.
+async fn prefer_nodes_of_volumes(engine: &Engine, container: &mut Container) {
+    let Some(project) = container.config["Labels"][PROJECT_LABEL].as_str() else { return };
+    // A caller without volumes may not be allowed to list them.
+    let nodes = Volume::nodes_with(engine, PROJECT_LABEL, project).await.unwrap_or_default();
     if !nodes.is_empty() {
+        let affinity = container.pod.spec.get_or_insert_default().affinity.get_or_insert_default();
         let match_expressions = vec![v1::LabelRequirement {
             key: local_node::HOSTNAME_LABEL.to_owned(),
             operator: "In".to_owned(),

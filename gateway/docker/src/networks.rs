@@ -3,6 +3,7 @@
 mod dns;
 mod endpoints;
 mod network;
+pub(crate) mod shared;
 
 use axum::{
     Router,
@@ -15,7 +16,9 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::endpoints::{configure, is_attached, renamed, settings};
+pub(crate) use self::endpoints::{
+    configure, is_attached, renamed, require_free_addresses, settings,
+};
 use self::{endpoints::Endpoint, network::Network};
 use crate::{
     container::Container,
@@ -68,10 +71,7 @@ async fn list(State(engine): State<Engine>, params: Params) -> Result<Response> 
 async fn create(State(engine): State<Engine>, body: Body) -> Result<Response> {
     let request: Value = request::json(body).await?;
     let network = Network::create(&engine, &request).await?;
-    let has_subnet = request::is_set(&request["IPAM"]["Config"]);
-    let warning =
-        if has_subnet { "The subnet has no effect: the cluster assigns addresses." } else { "" };
-    Ok(response::json(StatusCode::CREATED, &json!({"Id": network.id, "Warning": warning})))
+    Ok(response::json(StatusCode::CREATED, &json!({"Id": network.id, "Warning": ""})))
 }
 
 async fn inspect(State(engine): State<Engine>, Path(id): Path<String>) -> Result<Response> {

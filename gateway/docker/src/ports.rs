@@ -1,8 +1,9 @@
-//! Published ports. This process listens on TCP ports and forwards them, so they answer on the
-//! client's machine wherever the container runs. UDP ports are host ports of a node on this machine.
+//! Published ports. This process listens on them and forwards them, so they answer on the client's
+//! machine wherever the container runs. Where possible, a UDP port is a host port instead.
 
 mod listener;
 mod parse;
+mod udp;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -11,7 +12,7 @@ use std::{
 };
 
 use boss_client::PatchOptions;
-use boss_proto::{intent::NetworkMode, v1};
+use boss_proto::{containers::default_container, intent::NetworkMode, v1};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -43,8 +44,19 @@ struct Published {
 #[derive(Serialize, Deserialize)]
 struct Record {
     bindings: Vec<(u16, SocketAddr)>,
+    #[serde(default)]
+    udp_bindings: Vec<(u16, SocketAddr)>,
     /// See [`fingerprint`].
     fingerprint: String,
+}
+
+impl Record {
+    fn ports(&self) -> impl Iterator<Item = (Port, SocketAddr)> {
+        let lists = [(TCP, &self.bindings), (UDP, &self.udp_bindings)];
+        lists.into_iter().flat_map(|(protocol, bindings)| {
+            bindings.iter().map(move |(number, address)| ((*number, protocol), *address))
+        })
+    }
 }
 
 impl Shared {
@@ -53,22 +65,25 @@ impl Shared {
     }
 }
 
-/// Validates the published ports of a new container, and adds its UDP ports to the pod.
+/// Validates the published ports of a new container, and makes its UDP ports host ports if this
+/// machine is a node and policy allows them.
 pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Result<()> {
     let requests = requests(container, UDP)?;
     if requests.is_empty() {
         return Ok(());
     }
-    let alternatives =
-        "run the client in a container of the same network, or use a NodePort Service";
-    local_node::require(engine, &mut container.pod, "publishing a UDP port", alternatives).await?;
+    let mut candidate = container.pod.clone();
+    match local_node::require(engine, &mut candidate, "a hostPort", "").await {
+        Err(error) if error.status == http::StatusCode::BAD_REQUEST => return Ok(()),
+        found => drop(found?),
+    }
     for request in requests {
         let address = match request.candidates()[..] {
             [address] if address.port() != 0 => Ok(address),
             ref candidates => UdpSocket::bind(candidates).and_then(|socket| socket.local_addr()),
         };
         let address = address.map_err(|error| request.bind_error(&error))?;
-        if let Some(main) = container.pod.spec.get_or_insert_default().containers.first_mut() {
+        if let Some(main) = candidate.spec.get_or_insert_default().containers.first_mut() {
             main.ports.push(v1::ContainerPort {
                 container_port: request.port.0.into(),
                 host_port: address.port().into(),
@@ -78,17 +93,24 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
             });
         }
     }
+    if !local_node::is_denied(engine, &candidate, "hostPort").await {
+        container.pod = candidate;
+    }
     Ok(())
 }
 
-/// Listens on the TCP ports of a container that is about to start, and records their addresses.
+/// Listens on the ports of a container that is about to start, and records their addresses.
 pub(crate) async fn publish(engine: &Engine, container: &Container) -> Result<()> {
-    let requests = requests(container, TCP)?;
+    let has_host_ports = default_container(&container.pod)
+        .is_some_and(|main| main.ports.iter().any(|port| port.host_port != 0));
+    let udp = if has_host_ports { Vec::new() } else { requests(container, UDP)? };
+    let mut requests = requests(container, TCP)?;
+    requests.extend(udp);
     if requests.is_empty() {
         return Ok(());
     }
-    let bindings = listen(engine, container, &requests)?;
-    let record = Record { fingerprint: fingerprint(container, &bindings), bindings };
+    let mut record = listen(engine, container, &requests)?;
+    record.fingerprint = fingerprint(container, &record);
     let patch = json!({"metadata": {"annotations": {ANNOTATION: json!(record).to_string()}}});
     let mut options = PatchOptions::default();
     options.write.field_manager = FIELD_MANAGER.to_owned();
@@ -98,13 +120,9 @@ pub(crate) async fn publish(engine: &Engine, container: &Container) -> Result<()
     Ok(())
 }
 
-fn listen(
-    engine: &Engine,
-    container: &Container,
-    requests: &[Request],
-) -> Result<Vec<(u16, SocketAddr)>> {
+fn listen(engine: &Engine, container: &Container, requests: &[Request]) -> Result<Record> {
     let open = |request: &Request| {
-        Listener::open(engine, container, request.port.0, &request.candidates())
+        Listener::open(engine, container, request.port, &request.candidates())
             .map_err(|error| request.bind_error(&error))
     };
     let mut published = engine.ports.lock();
@@ -116,15 +134,18 @@ fn listen(
                 address.ip() == listener.address.ip()
                     && [0, listener.address.port()].contains(&address.port())
             };
-            listener.port == request.port.0 && request.candidates().iter().any(is_bound)
+            listener.port == request.port && request.candidates().iter().any(is_bound)
         };
         earlier.iter().position(serves).map_or_else(|| open(request), |at| Ok(earlier.remove(at)))
     };
     let listeners: Vec<_> = requests.iter().map(reuse_or_open).collect::<Result<_>>()?;
-    let bindings = listeners.iter().map(|listener| (listener.port, listener.address)).collect();
+    let [bindings, udp_bindings] = [TCP, UDP].map(|protocol| {
+        let matching = listeners.iter().filter(|listener| listener.port.1 == protocol);
+        matching.map(|listener| (listener.port.0, listener.address)).collect()
+    });
     let attempt = attempt(container).saturating_add(u32::from(!container.status().is_running()));
     published.insert(container.id.clone(), Published { listeners, attempt });
-    Ok(bindings)
+    Ok(Record { bindings, udp_bindings, fingerprint: String::new() })
 }
 
 pub(crate) fn release(engine: &Engine, container: &Container) {
@@ -143,25 +164,31 @@ pub(crate) fn release_after_exit(engine: &Engine, container: &Container) {
 /// Listens again on the ports that this user has published on this machine for a running container.
 pub(crate) fn restore(engine: &Engine, container: &Container) {
     let Some(record) = recorded(container) else { return };
-    if record.fingerprint != fingerprint(container, &record.bindings) {
+    if record.fingerprint != fingerprint(container, &record) {
         return;
     }
-    let open = |(port, address): &(u16, SocketAddr)| {
-        let opened = Listener::open(engine, container, *port, &[*address]);
+    let open = |(port, address): (Port, SocketAddr)| {
+        let opened = Listener::open(engine, container, port, &[address]);
         let name = &container.name;
         opened
             .inspect_err(|error| tracing::warn!(%error, %address, %name, "cannot publish a port"))
             .ok()
     };
     engine.ports.lock().entry(container.id.clone()).or_insert_with(|| Published {
-        listeners: record.bindings.iter().filter_map(open).collect(),
+        listeners: record.ports().filter_map(open).collect(),
         attempt: attempt(container),
     });
 }
 
 /// Ties a record to this machine and user, so that the containers of other users in the namespace
 /// open no ports here.
-fn fingerprint(container: &Container, bindings: &[(u16, SocketAddr)]) -> String {
+fn fingerprint(container: &Container, record: &Record) -> String {
+    // Without UDP ports, the result must stay that of 0.4.0.
+    let bindings = if record.udp_bindings.is_empty() {
+        json!(record.bindings)
+    } else {
+        json!(Vec::from_iter(record.ports()))
+    };
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let user = rustix::process::getuid().as_raw();
     ids::hash(&json!([container.id, bindings, machine, local_node::hostname(), user]).to_string())
@@ -202,8 +229,8 @@ fn addresses(container: &Container) -> BTreeMap<Port, Vec<SocketAddr>> {
         return ports;
     }
     ports.extend(parse::exposed(&container.config).into_iter().map(|port| (port, Vec::new())));
-    for (number, address) in recorded(container).into_iter().flat_map(|record| record.bindings) {
-        ports.entry((number, TCP)).or_default().push(address);
+    for (port, address) in recorded(container).iter().flat_map(Record::ports) {
+        ports.entry(port).or_default().push(address);
     }
     let host_port = |port: &v1::ContainerPort| {
         let address = SocketAddr::new(port.host_ip.parse().ok()?, port.host_port.try_into().ok()?);
@@ -225,7 +252,8 @@ fn requests(container: &Container, protocol: &str) -> Result<Vec<Request>> {
 
 fn has_own_network(container: &Container) -> bool {
     let network = container.pod.spec.as_ref().and_then(|spec| spec.network.as_ref());
-    network.is_some_and(|network| network.mode == NetworkMode::Nat.as_str())
+    network
+        .is_some_and(|network| network.mode == NetworkMode::Nat.as_str() && network.owner.is_none())
 }
 
 fn recorded(container: &Container) -> Option<Record> {

@@ -115,6 +115,12 @@ pub struct Container {
     pub service_links: bool,
     /// The network mode.
     pub network: Network,
+    /// The uid of the pod whose network namespace the container joins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_owner: Option<String>,
+    /// Whether to create `/.dockerenv`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_dockerenv: bool,
     /// Whether the container has a private user namespace that maps to unprivileged host IDs.
     #[serde(rename = "own_users")]
     pub has_user_namespace: bool,
@@ -395,6 +401,9 @@ pub struct Mount {
     /// Whether the container's mounts below the target propagate to the host.
     #[serde(default)]
     pub is_bidirectional: bool,
+    /// Whether setuid programs and file capabilities take effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_setuid: bool,
 }
 
 impl Mount {

@@ -7,8 +7,11 @@ use boss_proto::limits::SANDBOX_VALUES_BYTES_MAX;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The maximum size of a frame. Most messages are a few hundred bytes. The largest carries a
-/// sandbox's start-time variables, which JSON escaping can make six times as large.
-pub const FRAME_BYTES_MAX: usize = 64 * 1024 + 8 * SANDBOX_VALUES_BYTES_MAX;
+/// command with its variables.
+pub const FRAME_BYTES_MAX: usize = 1600 * 1024;
+/// The limit of monitors up to 0.4.0. It has room for a sandbox's start-time variables, which JSON
+/// escaping can make six times as large.
+pub const LEGACY_FRAME_BYTES_MAX: usize = 64 * 1024 + 8 * SANDBOX_VALUES_BYTES_MAX;
 
 const PREFIX_BYTES: usize = 4;
 

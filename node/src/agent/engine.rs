@@ -13,6 +13,7 @@ mod eviction;
 mod handover;
 mod hibernation;
 pub mod lifecycle;
+mod membership;
 mod messages;
 mod network;
 pub(crate) mod order;

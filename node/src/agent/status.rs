@@ -49,6 +49,7 @@ pub(crate) struct StatusInputs<'a> {
     pub(crate) host_ip: String,
     /// The pod's address, if it has one.
     pub(crate) pod_ip: String,
+    pub(crate) has_network_groups: bool,
     /// The reason why the pod cannot run at all.
     pub(crate) refusal: Option<&'a Refusal>,
     /// The start of the first execution that this agent knows of, in Unix microseconds.

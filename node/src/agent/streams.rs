@@ -19,6 +19,7 @@ mod ports;
 mod profile;
 mod router;
 mod tunnel;
+mod udp;
 mod usage;
 
 use boss_base::tasks::Tasks;

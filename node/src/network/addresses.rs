@@ -120,6 +120,12 @@ impl Range {
         Addresses::from_v4(Ipv4Addr::from_bits(self.0.first().to_bits() + 2 + number))
     }
 
+    /// The inverse of [`Range::pod`].
+    pub(super) fn number_of(&self, address: Ipv4Addr) -> Option<u32> {
+        let number = address.to_bits().checked_sub(self.pod(0).v4.to_bits())?;
+        (number < self.pod_capacity()).then_some(number)
+    }
+
     /// The corresponding IPv6 range, as its first address and prefix length.
     pub(super) fn first_v6(&self) -> (IpAddr, u8) {
         (Addresses::from_v4(self.0.first()).v6.into(), 96 + self.0.bits())

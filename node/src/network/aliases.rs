@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use boss_proto::v1::AddressGroup;
+use boss_proto::{network_groups::static_address, v1::AddressGroup};
 use serde::{Deserialize, Serialize};
 use simple_dns::Packet;
 
@@ -14,6 +14,9 @@ use super::directory::{self, DOMAIN, ZONE, strip_domain};
 
 /// The file with the aliases, in the network state directory.
 pub(super) const FILE: &str = "aliases.json";
+
+/// The addresses of pods, by client and static address.
+pub(super) type StaticAddresses = BTreeMap<(IpAddr, Ipv4Addr), Ipv4Addr>;
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Aliases {
@@ -41,6 +44,20 @@ impl Aliases {
             }
         }
         aliases
+    }
+
+    /// Returns the pod to which each client's connections to each static address go.
+    pub(super) fn static_addresses(&self) -> StaticAddresses {
+        let mut targets = StaticAddresses::new();
+        for (id, names) in &self.groups {
+            for (name, pods) in names {
+                let Some((address, pod)) = static_address(name).zip(pods.first()) else { continue };
+                let members =
+                    self.clients.iter().filter(|(_, member)| member.group_ids.contains(id));
+                targets.extend(members.map(|(client, _)| ((*client, address), *pod)));
+            }
+        }
+        targets
     }
 
     /// Responds to a query for an alias in one of the client's groups.

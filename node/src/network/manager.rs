@@ -33,6 +33,8 @@ use super::{
 
 /// The subdirectory with the network namespace files.
 pub(super) const NETNS_DIR: &str = "spaces";
+/// The subdirectory with the namespaces that other pods have joined, by the uid of their owner.
+pub(super) const SHARED_DIR: &str = "shared";
 /// The subdirectory with each pod's assignment.
 pub(super) const PODS_DIR: &str = "pods";
 /// The file with the host's setup, which applies to all networks.
@@ -62,6 +64,8 @@ pub(super) struct NetworkManager {
     pub(super) ready_endpoints: watch::Sender<Option<BTreeSet<Ipv4Addr>>>,
     /// Notified whenever a pod gains or loses its address, or a problem begins or ends.
     pub(super) status_changed: watch::Sender<()>,
+    /// Notified when a network has been removed.
+    pub(super) removed: watch::Sender<()>,
     /// Triggers an immediate reconciliation.
     pub(super) wake: Notify,
     /// Notified in each round while pods must release their networks, so that the node can move to
@@ -116,8 +120,8 @@ pub(super) struct State {
     /// The number of times that the node has moved to another range. Networks of an earlier epoch
     /// no longer exist.
     pub(super) epoch: u32,
-    /// The number of networks that are being removed.
-    pub(super) removals: usize,
+    /// The numbers of the networks that are being removed.
+    pub(super) removals: BTreeSet<u32>,
     pub(super) problems: Problems,
     /// The services; `None` until they have been received.
     pub(super) services: Option<Vec<Arc<Service>>>,
@@ -176,6 +180,7 @@ impl NetworkManager {
             assigned_cidr: watch::Sender::default(),
             ready_endpoints: watch::Sender::new(Some(BTreeSet::new())),
             status_changed: watch::Sender::default(),
+            removed: watch::Sender::default(),
             wake: Notify::new(),
             range_change: Notify::new(),
             policy_source: watch::Sender::default(),
@@ -229,7 +234,11 @@ impl NetworkManager {
                 Some(assignment) if self.settings.sandboxes.join(&uid).exists() => {
                     assignments.insert(Uid::from(&*uid), assignment);
                 }
-                _ => fs::remove_file(path)?,
+                Some(Assignment { number, .. }) => {
+                    self.stop_sharing(&uid, number);
+                    fs::remove_file(path)?;
+                }
+                None => fs::remove_file(path)?,
             }
         }
         Ok(assignments)
@@ -399,22 +408,23 @@ impl NetworkManager {
     }
 
     /// Unassigns a pod's network, so that the pod can get another immediately.
-    /// [`NetworkManager::remove`] must follow.
-    pub(super) fn unassign(&self, uid: &Uid) -> Option<Assignment> {
+    /// [`NetworkManager::remove`] must follow. Also returns whether other pods have joined the network.
+    pub(super) fn unassign(&self, uid: &Uid) -> Option<(Assignment, bool)> {
         let mut state = self.lock();
         let assignment = state.assignments.remove(uid)?;
+        let was_shared = self.stop_sharing(uid.as_str(), assignment.number);
         state.released.insert(assignment.number, uid.clone());
         state.enforced_claims.remove(uid);
-        state.removals += 1;
+        state.removals.insert(assignment.number);
         self.policies_changed.notify_one();
         if let Err(error) = remove_file(&self.dir.join(PODS_DIR).join(uid.as_str())) {
             tracing::warn!(%error, "cannot remove the record of a pod's network");
         }
         self.status_changed.send_replace(());
-        Some(assignment)
+        Some((assignment, was_shared))
     }
 
-    pub(super) fn remove(&self, assignment: &Assignment) -> io::Result<()> {
+    pub(super) fn remove(&self, assignment: &Assignment, was_shared: bool) -> io::Result<()> {
         if !assignment.request.ports.is_empty()
             && let Err(error) = self.enforce()
         {
@@ -422,23 +432,40 @@ impl NetworkManager {
             self.lock().needs_retry = true;
         }
         self.remove_unused_proxy_files();
+        // A repair may have recreated the link, and must not do so again.
+        let _repairs = was_shared.then(|| self.regrouping.lock());
+        if was_shared {
+            self.remove_link(assignment.number);
+        }
         // The pod's hosts file stays until the next pod replaces it, so that a lingering process
         // keeps its restrictions.
         let removed = netns::remove(&self.netns_path(assignment.number));
-        self.lock().removals -= 1;
+        self.lock().removals.remove(&assignment.number);
+        self.removed.send_replace(());
         removed
     }
 
     /// Removes all network namespaces and the state directory.
     pub(super) fn clear(&self) -> io::Result<()> {
         self.lock().routes.clear();
-        for (_, path) in list_files(&self.dir.join(NETNS_DIR))? {
-            netns::remove(&path)?;
+        for dir in [NETNS_DIR, SHARED_DIR] {
+            for (_, path) in list_files(&self.dir.join(dir))? {
+                netns::remove(&path)?;
+            }
         }
         self.unmount_proxy_files();
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
+        }
+    }
+
+    /// Removes a network's link, which otherwise stays as long as any process or socket uses it.
+    pub(super) fn remove_link(&self, number: u32) {
+        let link = netns::link_name(&self.name(), number);
+        let removed = Netlink::new().and_then(|socket| socket.apply([netlink::remove_link(&link)]));
+        if let Err(error) = removed {
+            tracing::debug!(%error, link, "cannot remove a link, which may be gone already");
         }
     }
 

@@ -237,6 +237,7 @@ impl NetworkManager {
             dns: (setup.range.gateway().v4, setup.dns_port),
             pods: pods.collect(),
             groups: address_groups,
+            static_addresses: aliases.static_addresses(),
             stale: policies.stale_addresses(),
         };
         // Without the file, the next agent would allow nothing to a pod that was isolated at its start.

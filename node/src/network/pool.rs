@@ -1,5 +1,5 @@
 //! The thread that creates networks ahead of time, and reconciles the host's network in between. It
-//! is the only one that changes pod links, so it needs no lock.
+//! is the only one that creates pod links, so it needs no lock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +9,12 @@ use std::{
 };
 
 use boss_base::tasks::OnExit;
+use boss_proto::ids::Uid;
 use nix::sched::{CloneFlags, unshare};
-use tokio::{sync::mpsc, time::MissedTickBehavior};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::MissedTickBehavior,
+};
 
 use super::{
     Peers, Range,
@@ -39,7 +43,13 @@ const CIDR_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(3);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The receiving end of the pool of ready networks.
-pub(super) struct Pool(mpsc::Receiver<io::Result<ReadyNetwork>>);
+pub(super) struct Pool {
+    ready: mpsc::Receiver<io::Result<ReadyNetwork>>,
+    requests: mpsc::Sender<RecreateRequest>,
+}
+
+/// The number of a network to create again, and the channel for the result.
+type RecreateRequest = (u32, oneshot::Sender<io::Result<ReadyNetwork>>);
 
 /// A network that is ready.
 #[derive(Debug, Clone, Copy)]
@@ -52,24 +62,37 @@ pub(super) struct ReadyNetwork {
 impl Pool {
     pub(super) fn start(shared: &Arc<NetworkManager>) -> io::Result<Self> {
         let (ready, receiver) = mpsc::channel(READY_NETWORKS);
+        let (requests, requested) = mpsc::channel(1);
         let tasks = &shared.settings.tasks;
         let token = tasks.token();
         let reconciler = Reconciler::new(Arc::clone(shared));
         let worker = PoolWorker { shared: Arc::clone(shared), reconciler, next: 0 };
         tasks.spawn_on_thread("networks", OnExit::Log, async move {
-            token.run_until_cancelled_owned(worker.serve(ready)).await;
+            token.run_until_cancelled_owned(worker.serve(ready, requested)).await;
         })?;
-        Ok(Self(receiver))
+        Ok(Self { ready: receiver, requests })
     }
 
-    /// Takes an unused network whose address no service or network policy lists.
-    pub(super) async fn take(&mut self, shared: &NetworkManager) -> io::Result<ReadyNetwork> {
-        for _ in 0..SKIPPED_MAX {
+    /// Takes a network with the pod's reserved address, or else an unused one whose
+    /// address no service or network policy lists.
+    pub(super) async fn take(
+        &mut self,
+        shared: &NetworkManager,
+        uid: &Uid,
+    ) -> io::Result<ReadyNetwork> {
+        if let Some(network) = self.reclaim(shared, uid).await {
+            return Ok(network);
+        }
+        for skipped in 0..SKIPPED_MAX {
             let network = self.next().await?;
             if network.epoch != shared.lock().epoch {
                 continue;
             }
-            if !shared.is_listed(network.number) {
+            // A new agent fills the pool before it knows its pods. Later networks have a reserved
+            // address only if no other is free.
+            let is_reserved =
+                skipped <= READY_NETWORKS && shared.reserved_numbers().contains(&network.number);
+            if !is_reserved && !shared.is_listed(network.number) {
                 return Ok(network);
             }
             netns::remove(&shared.netns_path(network.number))?;
@@ -77,12 +100,34 @@ impl Pool {
         Err(io::Error::other("services or network policies still list the next free addresses"))
     }
 
+    async fn reclaim(&mut self, shared: &NetworkManager, uid: &Uid) -> Option<ReadyNetwork> {
+        let number = shared.reclaimable_number(uid).await?;
+        let (reply, created) = oneshot::channel();
+        self.requests.send((number, reply)).await.ok()?;
+        match created.await.ok()? {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => return created.ok(),
+        }
+        // It is among the ready networks.
+        for _ in 0..=READY_NETWORKS {
+            let network = self.next().await.ok()?;
+            if network.epoch != shared.lock().epoch {
+                continue;
+            }
+            if network.number == number {
+                return Some(network);
+            }
+            netns::remove(&shared.netns_path(network.number)).ok()?;
+        }
+        None
+    }
+
     async fn next(&mut self) -> io::Result<ReadyNetwork> {
         let stopped_error = || io::Error::other("the network pool has stopped");
-        let mut result = self.0.recv().await.ok_or_else(stopped_error)?;
+        let mut result = self.ready.recv().await.ok_or_else(stopped_error)?;
         // Skip old errors: a later attempt may have succeeded.
         while result.is_err() {
-            match self.0.try_recv() {
+            match self.ready.try_recv() {
                 Ok(next) => result = next,
                 Err(_) => break,
             }
@@ -98,7 +143,11 @@ struct PoolWorker {
 }
 
 impl PoolWorker {
-    async fn serve(mut self, ready: mpsc::Sender<io::Result<ReadyNetwork>>) {
+    async fn serve(
+        mut self,
+        ready: mpsc::Sender<io::Result<ReadyNetwork>>,
+        mut requests: mpsc::Receiver<RecreateRequest>,
+    ) {
         if self.shared.settings.options.range.is_none() && self.shared.range_in_use().is_none() {
             let mut assigned = self.shared.assigned_cidr.subscribe();
             // On timeout the node chooses a range itself, and the servers adopt it.
@@ -114,6 +163,12 @@ impl PoolWorker {
             let permit = loop {
                 tokio::select! {
                     reserved = ready.reserve() => break reserved,
+                    Some((number, reply)) = requests.recv() => {
+                        if let Err(Ok(_unclaimed)) = reply.send(self.recreate(number)) {
+                            let _ = netns::remove(&self.shared.netns_path(number));
+                        }
+                        continue;
+                    }
                     _ = rounds.tick() => {}
                     () = self.shared.wake.notified() => {}
                 }
@@ -129,17 +184,31 @@ impl PoolWorker {
         }
     }
 
+    fn recreate(&mut self, number: u32) -> io::Result<ReadyNetwork> {
+        let host = self.reconciler.host()?;
+        let pin = self.shared.netns_path(number);
+        if !pin.exists() {
+            self.shared.remove_link(number);
+        }
+        netns::create(host, number, &pin)?;
+        Ok(ReadyNetwork { number, epoch: self.shared.lock().epoch })
+    }
+
     fn create(&mut self) -> io::Result<ReadyNetwork> {
         let host = self.reconciler.host()?;
         let epoch = self.shared.lock().epoch;
         let count = host.range.pod_capacity();
+        let reserved = self.shared.reserved_numbers();
         for step in 0..2 * count {
             // Allocate round-robin: a recently released address may still receive traffic.
             let number = self.next % count;
             self.next = number + 1;
-            // Use a quarantined address only if no other is free.
+            // Use a reserved or quarantined address only if no other is free.
             let address = host.range.pod(number).v4;
-            if step < count && self.shared.lock().network_policies.is_quarantined(address) {
+            if step < count
+                && (reserved.contains(&number)
+                    || self.shared.lock().network_policies.is_quarantined(address))
+            {
                 continue;
             }
             match netns::create(host, number, &self.shared.netns_path(number)) {

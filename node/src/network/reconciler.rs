@@ -162,7 +162,7 @@ impl Reconciler {
             if self.shared.cidr_sources(&state).target(host.range).is_none() {
                 return Ok(());
             }
-            if !state.assignments.is_empty() || state.removals > 0 {
+            if !state.assignments.is_empty() || !state.removals.is_empty() {
                 self.shared.range_change.notify_one();
                 return Ok(());
             }

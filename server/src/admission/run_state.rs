@@ -12,7 +12,7 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, annotations};
 
-use super::{AdmissionContext, Report};
+use super::{AdmissionContext, Report, shared_network};
 
 impl AdmissionContext<'_> {
     /// Rejects a new run state that the provider of a bound pod does not support.
@@ -65,6 +65,10 @@ impl AdmissionContext<'_> {
             ("the pod is not running".to_owned(), "hibernate it once it runs")
         } else if let Some(obstacle) = pod.spec.as_ref().and_then(hibernation::obstacle) {
             (obstacle.to_owned(), "suspend or stop it instead")
+        } else if let Some(obstacle) =
+            stored.and_then(|stored| shared_network::obstacle(self.view, stored))
+        {
+            (obstacle, "stop that pod first")
         } else if !provider.is_some_and(|provider| feature.is_offered_by(provider)) {
             let name = provider.map_or("", |provider| &provider.name);
             (

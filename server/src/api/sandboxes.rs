@@ -4,6 +4,7 @@
 
 mod fork;
 mod hibernation;
+mod membership;
 mod network;
 mod restore;
 mod rollback;
@@ -156,6 +157,13 @@ impl Sandboxes for SandboxesService {
         let call = self.begin(&request, update.sandbox.as_ref(), None).await?;
         let (response, warnings) = Box::pin(call.update_network(update)).await?;
         Ok(with_warnings(response, &warnings))
+    }
+
+    async fn confirm_membership(
+        &self,
+        request: Request<v1::ConfirmMembershipRequest>,
+    ) -> Result<Response<v1::ConfirmMembershipResponse>, Status> {
+        Ok(Response::new(Box::pin(membership::confirm(self, &request)).await?))
     }
 
     async fn read_egress_log(

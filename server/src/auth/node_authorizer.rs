@@ -28,9 +28,10 @@ const SERVICES: [&str; 5] = [
     "/boss.v1.StorageBlobs/",
 ];
 /// The methods of other services that agents may call.
-const METHODS: [&str; 7] = [
+const METHODS: [&str; 8] = [
     "/boss.v1.Accounting/GetNodeQuota",
     "/boss.v1.NetworkRules/Watch",
+    "/boss.v1.Sandboxes/ConfirmMembership",
     "/boss.v1.NodeSessions/Session",
     "/boss.v1.NodeSessions/Answer",
     "/boss.v1.Certificates/Renew",

@@ -171,14 +171,34 @@ impl NamedPort {
     }
 }
 
+/// Returns the pods that share a network group with this one, and their addresses.
+pub(crate) fn group_members<'v>(
+    view: &'v View,
+    namespace: &str,
+    pod: &Pod,
+) -> Vec<(&'v Record, u32)> {
+    let groups =
+        network_groups::of(pod).iter().filter(|group| group.name != network_groups::DEFAULT);
+    let peers: Vec<_> = groups.map(|group| Peer::network_group(namespace, &group.name)).collect();
+    let members = view.list(Kind::Pod, Some(namespace)).filter_map(|record| {
+        let (address, ..) = peers.iter().find_map(|peer| peer.member(view, record))?;
+        Some((&**record, address))
+    });
+    members.collect()
+}
+
 /// Returns the address that a pod is known to hold. `status.podIP` alone is not enough: it outlives
 /// the pod's network, whose address another pod may have by now, and a node could report another
 /// node's address.
-pub(super) fn address(view: &View, pod: &Pod) -> Option<Ipv4Addr> {
+pub(crate) fn address(view: &View, pod: &Pod) -> Option<Ipv4Addr> {
     let status = pod.status.as_ref().filter(|_| has_own_network(pod))?;
     let mut containers = status.container_statuses.iter().chain(&status.init_container_statuses);
-    if !containers
-        .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
+    let holds_address = status.conditions.iter().any(|condition| {
+        condition.r#type == network_groups::ADDRESS_CONDITION && condition.status == "True"
+    });
+    if !holds_address
+        && !containers
+            .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
     {
         return None;
     }

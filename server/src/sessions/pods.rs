@@ -246,7 +246,9 @@ impl Pods for PodsService {
         });
         let start = start.await?;
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
-        Subject::set(&request, |_| format!("{pod} port {}", start.port));
+        let is_udp = start.port == 0 && start.udp_port != 0;
+        let (number, suffix) = if is_udp { (start.udp_port, "/udp") } else { (start.port, "") };
+        Subject::set(&request, |_| format!("{pod} port {number}{suffix}"));
         // All containers share the pod's network, so any container will do.
         let mut container = String::new();
         let recent = self
@@ -257,6 +259,7 @@ impl Pods for PodsService {
             Self::authorize_pod_at(&view, caller.clone(), &pod, &mut container, EXEC).ok()
         });
         let early_dial = early_access
+            .filter(|_| !is_udp)
             .zip(u16::try_from(start.port).ok())
             .map(|(authorized, port)| authorized.dial(port));
         // The agent connects while the permission is being confirmed. Until then no data is
@@ -269,8 +272,8 @@ impl Pods for PodsService {
         let authorizing = self.authorize_pod(caller, &pod, &mut container, EXEC);
         let (connection_result, authorized) =
             Box::pin(futures_util::future::try_join(early_connect, authorizing)).await?;
-        let Ok(port @ 1..) = u16::try_from(start.port) else {
-            let problem = format!("{} is not a valid port", start.port);
+        let Ok(port @ 1..) = u16::try_from(number) else {
+            let problem = format!("{number} is not a valid port");
             return Err(Error::invalid("start.port", problem, "use a port from 1 to 65535").into());
         };
         self.check_webhooks(&authorized, webhooks::Connection::PortForward { port }).await?;
@@ -285,6 +288,7 @@ impl Pods for PodsService {
         let connection_result =
             match connection_result.filter(|_| early_dial.as_ref() == Some(&dial)) {
                 Some(connection_result) => connection_result,
+                None if is_udp => Box::pin(self.sessions.dial_udp(&dial)).await,
                 None => self.sessions.dial(&dial).await,
             };
         let connection = connection_result

@@ -120,12 +120,28 @@ pub(super) struct Tunnel {
 impl Sessions {
     /// Connects to a port of a pod. The caller has been authorized.
     pub(crate) async fn dial(self: &Arc<Self>, dial: &Dial) -> Result<PodConnection, DialError> {
+        self.dial_path(dial, dial.target.to_string()).await
+    }
+
+    /// Like [`Self::dial`], for a UDP port.
+    pub(crate) async fn dial_udp(
+        self: &Arc<Self>,
+        dial: &Dial,
+    ) -> Result<PodConnection, DialError> {
+        self.dial_path(dial, format!("/udp/{}/{}", dial.target.pod_uid, dial.target.port)).await
+    }
+
+    async fn dial_path(
+        self: &Arc<Self>,
+        dial: &Dial,
+        path: String,
+    ) -> Result<PodConnection, DialError> {
         let open = OpenPath {
             caller: dial.caller.clone(),
             namespace: dial.namespace.clone(),
             pod_uid: dial.target.pod_uid.clone(),
             node: dial.node.clone(),
-            path: dial.target.to_string(),
+            path,
             head: Bytes::new(),
         };
         self.open_path(&open).await

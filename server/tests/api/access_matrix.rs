@@ -160,7 +160,7 @@ fn request_for(method: &str) -> Bytes {
         "PortForward" => {
             let namespace = "default".to_owned();
             let name = "thing".to_owned();
-            let start = PortForwardStart { namespace, name, port: 80 };
+            let start = PortForwardStart { namespace, name, port: 80, udp_port: 0 };
             PortForwardRequest { body: Some(port_forward_request::Body::Start(start)) }
                 .encode_to_vec()
         }

@@ -16,7 +16,7 @@ use crate::{
     container::{Container, Status, is_outlived_by_sidecar},
     engine::Engine,
     error::{Error, Result},
-    events, ports,
+    events, networks, ports,
     request::Params,
     response,
 };
@@ -78,6 +78,8 @@ async fn start_pod(engine: &Engine, container: &Container, session: &Session) ->
             "its bind mounts are those of another machine or user: create the container again",
         ));
     }
+    Box::pin(networks::shared::require_owner(engine, container)).await?;
+    Box::pin(networks::require_free_addresses(engine, container)).await?;
     binds::flush(engine, container, Changes::All).await?;
     Box::pin(ports::publish(engine, container)).await?;
     let sandbox = container.sandbox(engine);

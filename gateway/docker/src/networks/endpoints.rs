@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{
     dns,
     network::{BRIDGE, DRIVER_OPTION_PREFIX, HOST, NONE, Network, USE_NAMES},
+    shared,
 };
 use crate::{
     annotations,
@@ -38,6 +39,8 @@ pub(super) struct Endpoint {
     aliases: Option<Vec<String>>,
     links: Option<Vec<String>>,
     driver_opts: Option<Labels>,
+    #[serde(rename = "IPAMConfig")]
+    ipam_config: Value,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -50,12 +53,7 @@ struct Record {
 
 impl Endpoint {
     pub(super) fn parse(network: &Network, config: &Value) -> Result<Self> {
-        for name in [
-            "MacAddress",
-            "IPAMConfig.IPv4Address",
-            "IPAMConfig.IPv6Address",
-            "IPAMConfig.LinkLocalIPs",
-        ] {
+        for name in ["MacAddress", "IPAMConfig.IPv6Address", "IPAMConfig.LinkLocalIPs"] {
             if request::is_set(name.split('.').fold(config, |value, key| &value[key])) {
                 return Err(Error::unsupported(name, USE_NAMES));
             }
@@ -66,12 +64,25 @@ impl Endpoint {
             return Err(names_need_network());
         }
         let endpoint = request::parse::<Option<Self>>(config)?.unwrap_or_default();
+        if let Some(address) = endpoint.static_address()
+            && (network.is_predefined() || network_groups::static_address(address).is_none())
+        {
+            let next_step = "use a private address in a user-defined network";
+            return Err(Error::unsupported(
+                format!("IPAMConfig.IPv4Address {address:?}"),
+                next_step,
+            ));
+        }
         for key in endpoint.driver_opts.iter().flat_map(Labels::keys) {
             if key.starts_with(DRIVER_OPTION_PREFIX) {
                 return Err(Error::unsupported(format!("DriverOpts[{key:?}]"), "remove it"));
             }
         }
         Ok(Self { network_id: network.id.clone(), internal: network.internal, ..endpoint })
+    }
+
+    fn static_address(&self) -> Option<&str> {
+        self.ipam_config["IPv4Address"].as_str().filter(|address| !address.is_empty())
     }
 
     /// Returns the names by which the other containers of the network resolve this one.
@@ -96,11 +107,9 @@ impl Endpoint {
             let (target, name) = link.trim_start_matches('/').split_once(':')?;
             Some((name.rsplit('/').next()?.to_owned(), target.to_owned()))
         });
-        v1::NetworkGroup {
-            name: ids::object_name(network),
-            aliases: self.dns_names(container),
-            links: links.collect(),
-        }
+        let mut aliases = self.dns_names(container);
+        aliases.extend(self.static_address().map(str::to_owned));
+        v1::NetworkGroup { name: ids::object_name(network), aliases, links: links.collect() }
     }
 }
 
@@ -156,6 +165,16 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
     if request::is_set(&container.config["MacAddress"]) {
         return Err(Error::unsupported("MacAddress", USE_NAMES));
     }
+    let egress = container.config["Labels"][EGRESS_LABEL].as_str();
+    let egress: Option<Vec<_>> =
+        egress.map(|list| list.split(',').map(|entry| entry.trim().to_owned()).collect());
+    if let Some(owner) = shared::reference(container).map(str::to_owned) {
+        Box::pin(shared::configure(engine, container, &owner)).await?;
+        // Admission refuses a list that differs from the owner's.
+        let network = container.pod.spec.get_or_insert_default().network.get_or_insert_default();
+        network.egress = egress.unwrap_or_default();
+        return Ok(());
+    }
     // A 404 would make the client pull the image.
     let endpoints = requested_endpoints(engine, &container.config)
         .await
@@ -164,8 +183,8 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
         Some(mode) => v1::Network { mode: mode.to_owned(), ..Default::default() },
         None => kubernetes::open_network(),
     };
-    if let Some(list) = container.config["Labels"][EGRESS_LABEL].as_str() {
-        network.egress = list.split(',').map(|entry| entry.trim().to_owned()).collect();
+    if let Some(egress) = egress {
+        network.egress = egress;
     }
     container.pod.spec.get_or_insert_default().network = Some(network);
     Record { endpoints, suspended_egress: None }.apply(container)?;
@@ -174,11 +193,6 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
 
 async fn requested_endpoints(engine: &Engine, config: &Value) -> Result<Endpoints> {
     let mode = config["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
-    if mode.starts_with("container:") {
-        let next_step =
-            "connect both containers to one network, or run them as one pod with `bossctl apply`";
-        return Err(Error::unsupported(format!("HostConfig.NetworkMode {mode}"), next_step));
-    }
     let primary =
         Network::find(engine, if config["NetworkDisabled"] == true { NONE } else { mode }).await?;
     let listed = config["NetworkingConfig"]["EndpointsConfig"].as_object().cloned();
@@ -209,10 +223,18 @@ pub(super) async fn update(
     let options = WriteOptions { field_manager: FIELD_MANAGER.to_owned(), dry_run: false };
     for _ in 0..ATTEMPTS_MAX {
         let mut container = Container::find(engine, reference).await?;
+        if shared::reference(&container).is_some() {
+            return Err(Error::invalid(
+                "container sharing network namespace with another container or host cannot be connected to any other network",
+            ));
+        }
         let mut record = Record::of(&container);
         change(&mut record.endpoints)?;
         record.apply(&mut container)?;
         dns::check_name_servers(&container.pod)?;
+        if container.status().is_running() {
+            require_free_addresses(engine, &container).await?;
+        }
         let pod = (*container.pod).clone().into_object();
         match Box::pin(engine.client.update_with(pod, &options)).await {
             Err(ApiError::Conflict { .. }) => continue,
@@ -225,6 +247,27 @@ pub(super) async fn update(
         return Ok(container);
     }
     Err(Error::conflict(format!("container {reference} keeps changing: try again")))
+}
+
+/// Refuses a static address that another running container has in the same network.
+pub(crate) async fn require_free_addresses(engine: &Engine, container: &Container) -> Result<()> {
+    for (network, endpoint) in Record::of(container).endpoints {
+        let Some(address) = endpoint.static_address() else { continue };
+        let has_address = |other: &Container| {
+            other.id != container.id
+                && other.status().is_running()
+                && Record::of(other).endpoints.get(&network).and_then(Endpoint::static_address)
+                    == Some(address)
+        };
+        if let Some(Container { name, .. }) =
+            Container::list(engine).await?.into_iter().find(has_address)
+        {
+            return Err(Error::conflict(format!(
+                "Address already in use: container {name} has {address}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Updates the aliases of a container that has been renamed.
@@ -266,7 +309,10 @@ pub(crate) fn settings(container: &Container) -> Value {
         description["Aliases"] = json!(endpoint.aliases);
         description["Links"] = json!(endpoint.links);
         description["DriverOpts"] = json!(endpoint.driver_opts);
-        description["IPAMConfig"] = Value::Null;
+        if let Some(address) = address.and(endpoint.static_address()) {
+            description["IPAddress"] = json!(address);
+        }
+        description["IPAMConfig"] = endpoint.ipam_config;
         networks.insert(name, description);
     }
     settings["Networks"] = networks.into();

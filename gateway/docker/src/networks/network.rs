@@ -35,6 +35,9 @@ pub(super) struct Network {
     pub(super) labels: Labels,
     attachable: bool,
     options: Labels,
+    /// Clients read the subnets back, but the cluster assigns the addresses.
+    #[serde(rename = "IPAM")]
+    ipam: Value,
     #[serde(skip)]
     metadata: Box<v1::ObjectMeta>,
 }
@@ -152,10 +155,12 @@ impl Network {
     }
 
     pub(super) fn describe(&self) -> Value {
+        let subnets = self.ipam["Config"].as_array().cloned().unwrap_or_default();
         json!({
             "Name": self.name, "Id": self.id, "Driver": self.driver(), "Scope": "local",
             "Created": response::rfc3339(self.metadata.creation_timestamp.as_ref()),
-            "IPAM": {"Driver": "default", "Options": null, "Config": []}, "EnableIPv6": false,
+            "IPAM": {"Driver": "default", "Options": null, "Config": subnets},
+            "EnableIPv6": false,
             "Internal": self.internal, "Attachable": self.attachable, "Ingress": false,
             "ConfigFrom": {"Network": ""}, "ConfigOnly": false,
             "Containers": {}, "Options": self.options, "Labels": self.labels,

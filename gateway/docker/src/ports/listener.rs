@@ -11,23 +11,28 @@ use std::{
 
 use boss_client::Sandbox;
 use boss_proto::limits::EXEC_MESSAGE_BYTES_MAX;
+use futures_util::FutureExt;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpSocket, TcpStream},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::{
+    parse::{Port, UDP},
+    udp,
+};
 use crate::{container::Container, engine::Engine};
 
 const BACKLOG: u32 = 1_024;
 /// The pause after a failed accept, as when the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A published TCP port. Dropping it frees the address at once, so that a restart can bind it.
+/// A published port. Dropping it frees the address at once, so that a restart can bind it.
 pub(super) struct Listener {
-    pub(super) port: u16,
+    pub(super) port: Port,
     pub(super) address: SocketAddr,
-    _socket: Arc<TcpListener>,
+    _socket: Arc<dyn Send + Sync>,
     _accepting: DropGuard,
 }
 
@@ -36,19 +41,25 @@ impl Listener {
     pub(super) fn open(
         engine: &Engine,
         container: &Container,
-        port: u16,
+        port: Port,
         addresses: &[SocketAddr],
     ) -> io::Result<Self> {
-        let mut bound = Err(io::Error::from(io::ErrorKind::InvalidInput));
-        for address in addresses {
-            bound = bound.or_else(|_| bind(*address));
-        }
-        let socket = Arc::new(bound?);
-        let address = socket.local_addr()?;
-        let token = CancellationToken::new();
         let sandbox = Arc::new(container.sandbox(engine));
-        let accepting = accept(Arc::clone(engine), Arc::downgrade(&socket), sandbox, port);
-        let accepting = token.clone().run_until_cancelled_owned(Box::pin(accepting));
+        let (address, accepting, socket): (_, _, Arc<dyn Send + Sync>) = if port.1 == UDP {
+            let socket = Arc::new(udp::bind(addresses)?);
+            let serving = udp::serve(Arc::downgrade(&socket), sandbox, port.0);
+            (socket.local_addr()?, serving.boxed(), socket)
+        } else {
+            let mut bound = Err(io::Error::from(io::ErrorKind::InvalidInput));
+            for address in addresses {
+                bound = bound.or_else(|_| bind(*address));
+            }
+            let socket = Arc::new(bound?);
+            let serving = accept(Arc::clone(engine), Arc::downgrade(&socket), sandbox, port.0);
+            (socket.local_addr()?, serving.boxed(), socket)
+        };
+        let token = CancellationToken::new();
+        let accepting = token.clone().run_until_cancelled_owned(accepting);
         engine.spawn("published port", async move {
             accepting.await;
         });

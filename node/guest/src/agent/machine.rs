@@ -196,6 +196,9 @@ impl MachineState {
             root::set_read_only(false)?;
         }
         self.volumes.unmount();
+        if desired.has_dockerenv && std::fs::symlink_metadata("/.dockerenv").is_err() {
+            File::create_new("/.dockerenv").context("create /.dockerenv")?;
+        }
         if desired.has_default_user && !previous.has_default_user {
             let root_dir = RootDir::new(File::open("/")?.into());
             default_user::add(&root_dir).context("add the user `user` to the image")?;

@@ -128,6 +128,9 @@ pub struct Configuration {
     /// Whether to add the user `user` if the image lacks it. The agent of 0.3.0 ignores this.
     #[prost(bool, tag = "14")]
     pub has_default_user: bool,
+    /// Whether to create `/.dockerenv`.
+    #[prost(bool, tag = "15")]
+    pub has_dockerenv: bool,
     /// The PEM certificate of the credential proxy's CA, or empty for none.
     #[prost(string, tag = "20")]
     pub trusted_ca: String,

@@ -87,6 +87,11 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     pivot_to_working_dir().context("switch to the container's root")?;
 
     let root_dir = RootDir::new(open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+    if container.has_dockerenv && !config.is_restored {
+        root_dir
+            .find_or_create(Path::new("/.dockerenv"), Kind::File)
+            .context("create /.dockerenv")?;
+    }
     if container.has_default_user {
         default_user::add(&root_dir).context("add the user `user` to the image")?;
     }
@@ -202,7 +207,8 @@ pub(super) fn clone_mount<'m>(
     let Mount { source, sub_path, .. } = spec;
     let mut attributes = MountAttrFlags::empty();
     if !allow_devices {
-        attributes |= MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID;
+        attributes |= MountAttrFlags::MOUNT_ATTR_NODEV;
+        attributes.set(MountAttrFlags::MOUNT_ATTR_NOSUID, !spec.allows_setuid);
     }
     if spec.read_only {
         attributes |= MountAttrFlags::MOUNT_ATTR_RDONLY;

@@ -329,6 +329,7 @@ impl Pod {
             provider: self.runtime.as_ref().map_or("", |runtime| runtime.description().name()),
             host_ip: deps.host_ip.clone(),
             pod_ip: self.address(pod, deps),
+            has_network_groups: !boss_proto::network_groups::of(pod).is_empty(),
             refusal: self.refusal.as_ref(),
             first_started_at_us: self.first_started_at_us,
             ready: deps.resources.ready_times(&SandboxId::new(&self.uid, self.attempt)),

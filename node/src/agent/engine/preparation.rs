@@ -7,7 +7,9 @@ use boss_sandbox::{Spec, Values, Workload};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources};
+use super::{
+    membership, messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources,
+};
 use crate::{
     agent::{
         config_error::ConfigError, metrics::PhaseTimer, objects::Start, providers::Providers,
@@ -123,6 +125,9 @@ impl Preparation {
         }
         if let Some(pulled) = pull() {
             self.reply.report(Progress::Pulled(pulled)).await;
+        }
+        if let Some(networks) = &self.resources.networks {
+            membership::announce(&self.sources.client, networks, &self.pod, &self.reply).await;
         }
         let delivered = self.sources.credentials.deliver(&self.pod).await;
         delivered.map_err(|error| runtime::Error::Waiting(config_wait_reason(&error, &self.spec)))

@@ -259,11 +259,12 @@ impl PodResources {
     }
 
     async fn claim_network(&self, spec: &Spec, container: &Container) -> Result<Network, Error> {
-        let result = match &self.networks {
-            Some(networks) => {
+        let result = match (&self.networks, &container.network_owner) {
+            (Some(networks), Some(owner)) => networks.join(&spec.namespace, &Uid::from(&**owner)),
+            (Some(networks), None) => {
                 networks.claim(&spec.id.pod_uid(), NetworkRequest::from_spec(spec, container)).await
             }
-            None => Err(io::Error::other("this node does not create pod networks")),
+            (None, _) => Err(io::Error::other("this node does not create pod networks")),
         };
         result.map_err(|error| {
             let message = format!("the pod has no network yet: {error}");

@@ -3,10 +3,11 @@
 
 use boss_client::sandbox::DEFAULT_USER_ANNOTATION;
 use boss_proto::{
+    annotations::DOCKER_CONTAINER,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
     quantity::Amounts,
     security::{self, Effective},
-    v1,
+    shared_network, v1,
 };
 use boss_sandbox::container::{
     Artifact, BootDisk, Container, LocalhostProfile, Network, Port, Seccomp, Security, Wasm,
@@ -81,6 +82,8 @@ pub(super) fn container(
         with_services: spec.dns_policy == "ClusterFirstWithHostNet",
         service_links: spec.enable_service_links == Some(true),
         network: network(spec),
+        network_owner: shared_network::owner(spec).map(|owner| owner.uid.clone()),
+        has_dockerenv: metadata.annotations.contains_key(DOCKER_CONTAINER),
         has_user_namespace: spec.host_users == Some(false),
         // The first container to start creates the network for the whole pod.
         ports: ports(spec)?,

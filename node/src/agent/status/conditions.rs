@@ -5,6 +5,7 @@ use boss_client::sandbox::DEFAULT_USER_CONDITION;
 use boss_proto::{
     intent::{PodPhase, SandboxClass},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
+    network_groups::ADDRESS_CONDITION,
     v1::Condition,
 };
 use boss_sandbox::Workload;
@@ -16,7 +17,8 @@ const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";
 const READY: &str = "Ready";
 /// The conditions that the agent owns. All others belong to the servers.
-const AGENT_CONDITIONS: [&str; 8] = [
+const AGENT_CONDITIONS: [&str; 9] = [
+    ADDRESS_CONDITION,
     INITIALIZED,
     CONTAINERS_READY,
     READY,
@@ -51,7 +53,9 @@ pub(super) fn build(inputs: &StatusInputs<'_>, phase: PodPhase) -> Vec<Condition
         }
     };
     let default_user = has_default_user(inputs).then_some((DEFAULT_USER_CONDITION, None));
-    conditions.into_iter().chain(default_user).map(condition).collect()
+    let is_member = inputs.has_network_groups && !inputs.pod_ip.is_empty() && !phase.is_terminal();
+    let address = is_member.then_some((ADDRESS_CONDITION, None));
+    conditions.into_iter().chain(default_user).chain(address).map(condition).collect()
 }
 
 /// Whether all running containers have the default user. Checks the specs that they were started

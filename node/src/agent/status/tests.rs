@@ -36,6 +36,7 @@ impl TestPod {
             phase: self.phase,
             uid: &uid,
             name: "web",
+            has_network_groups: false,
             ephemeral_containers: Vec::new(),
             attempt: 3,
             generation: 1,

@@ -55,6 +55,9 @@ pub(super) fn enforce(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     Ok(box_handler(async move {
         let _open = channels;
         let Some(network) = network else { return Ok(()) };
+        if request.member_address != 0 {
+            return network.networks.accept_member(&uid, request.member_address).await;
+        }
         let pod = network.networks.desired(&uid, request.generation).await;
         network.credentials.sync(&pod).await.map_err(io::Error::other)?;
         network.networks.update(&uid).await?;

@@ -27,14 +27,22 @@ use super::{
     images::ImageStream,
     latest,
     logs::LogStream,
-    network, ports, profile, tunnel,
+    network, ports, profile, tunnel, udp,
     usage::UsageStream,
 };
 use crate::agent::{builds::Builds, sandbox::Sandbox, snapshots};
 
 /// The routes of the calls that need the pod's processes or files.
-const ROUTES_INTO_SANDBOX: [&str; 7] =
-    [Archive::NAME, Attach::NAME, Exec::NAME, ExecWithOptions::NAME, "commands", "files", "pods"];
+const ROUTES_INTO_SANDBOX: [&str; 8] = [
+    Archive::NAME,
+    Attach::NAME,
+    Exec::NAME,
+    ExecWithOptions::NAME,
+    "commands",
+    "files",
+    "pods",
+    "udp",
+];
 
 /// The arguments of a stream's handler.
 pub(super) struct StreamCall<'a> {
@@ -83,6 +91,7 @@ pub(super) fn route(name: &str) -> Option<Route> {
         "direct" => Connection(|call, context| tunnel::serve_direct(call, context).boxed()),
         "files" => Connection(|call, context| files::serve(call, context).boxed()),
         "pods" => Connection(|call, context| ports::serve(call, context).boxed()),
+        "udp" => Connection(|call, context| udp::serve(call, context).boxed()),
         "snapshots" => Connection(|call, StreamContext { fetcher, index, tasks, .. }| {
             snapshots::calls::serve(call, fetcher, index, tasks).boxed()
         }),

@@ -43,6 +43,7 @@ pub(super) fn for_container(
             target: PathBuf::from(&mount.mount_path),
             read_only: mount.read_only || is_always_read_only,
             populate: false,
+            allows_setuid: false,
             is_bidirectional: mount.mount_propagation == MountPropagation::Bidirectional.as_str(),
         })
     };
@@ -61,6 +62,16 @@ pub(super) fn populate(mounts: &mut [Mount], volumes: &[PreparedVolume]) {
             volume.map(|volume| &volume.content),
             Some(Content::Claimed { .. } | Content::Empty { medium: Medium::Disk, .. })
         );
+    }
+}
+
+/// Lets setuid programs work on claims. They gain no more than those of the image, and other users
+/// of the node cannot enter a claim's directory.
+pub(super) fn allow_setuid(mounts: &mut [Mount], volumes: &[PreparedVolume]) {
+    for mount in mounts {
+        mount.allows_setuid = volumes.iter().any(|volume| {
+            volume.source == mount.source && matches!(volume.content, Content::Claimed { .. })
+        });
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use boss_proto::{
+    ids::Uid,
     network_groups,
     v1::{AddressAlias, AddressGroup, AllowList, AllowRule, Pod, PodNetworkRules},
 };
@@ -15,7 +16,7 @@ use super::{RULES_TIMEOUT, Source};
 use crate::network::{
     Networks,
     aliases::{Aliases, Member},
-    manager::NetworkManager,
+    manager::{NetworkManager, State},
 };
 
 /// A pod that has a network on this node.
@@ -33,11 +34,42 @@ impl Networks {
             rules.network_groups == network_groups::of(pod)
                 || rules.generation >= metadata.generation
         };
+        self.enforce_when(|state| {
+            state.network_policies.rules_of(&metadata.uid).is_some_and(is_current)
+        })
+        .await
+    }
+
+    /// Resolves when the pod accepts packets from a new member of its network groups.
+    pub(crate) async fn accept_member(&self, uid: &Uid, address: u32) -> io::Result<()> {
+        self.enforce_when(|state| state.network_policies.knows_member(uid.as_str(), address)).await
+    }
+
+    /// Resolves when the pod can resolve and reach these members on other nodes.
+    pub(crate) async fn reach_members(&self, uid: &Uid, addresses: &[u32]) -> io::Result<()> {
+        let policy = self.0.lock().assignments.get(uid).map(|pod| pod.request.policy.clone());
+        let Some(policy) = policy.filter(|_| !addresses.is_empty()) else { return Ok(()) };
+        // Other egress lists allow the pods of the namespace by the addresses that nodes report.
+        let is_open = policy.egress.iter().any(|entry| entry == "0.0.0.0/0");
+        let is_known = |state: &State, address: u32| {
+            state.network_policies.knows_member(uid.as_str(), address)
+                && (is_open
+                    || state.others.pods_in(&policy.namespace).any(|pod| pod.to_bits() == address))
+        };
+        self.enforce_when(|state| addresses.iter().all(|address| is_known(state, *address)))
+            .await?;
+        if is_open { Ok(()) } else { self.run_blocking(NetworkManager::enforce).await }
+    }
+
+    /// Whether the cluster has other nodes with pod networks.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.0.lock().others.prefixes().next().is_some()
+    }
+
+    async fn enforce_when(&self, is_received: impl Fn(&State) -> bool) -> io::Result<()> {
         let mut source = self.0.policy_source.subscribe();
-        let received = source.wait_for(|source| {
-            *source == Source::Absent
-                || self.0.lock().network_policies.rules_of(&metadata.uid).is_some_and(is_current)
-        });
+        let received =
+            source.wait_for(|source| *source == Source::Absent || is_received(&self.0.lock()));
         if tokio::time::timeout(RULES_TIMEOUT, received).await.is_err() {
             return Err(io::Error::other(
                 "the network groups have not been received from a server yet",
@@ -55,7 +87,7 @@ pub(super) fn allow_list(pod: &PodNetworkRules) -> Option<AllowList> {
 }
 
 /// Replaces the local members of network groups with the node's own, newer view. The servers list a
-/// pod only after it has started, so its first packets would be dropped.
+/// pod only after the node has reported its address.
 pub(super) fn with_local_members(
     groups: Vec<AddressGroup>,
     pods: &[LocalPod<'_>],

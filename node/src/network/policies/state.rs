@@ -159,6 +159,15 @@ impl PolicyState {
         self.groups.values().cloned().collect()
     }
 
+    /// Whether one of the pod's network groups has this address, or the pod is in none.
+    pub(super) fn knows_member(&self, uid: &str, address: u32) -> bool {
+        let ids = self.pods.get(uid).map(|pod| &pod.network_group_ids);
+        ids.filter(|ids| !ids.is_empty()).is_none_or(|ids| {
+            let mut groups = ids.values().filter_map(|id| self.groups.get(id));
+            groups.any(|group| group.addresses.contains(&address))
+        })
+    }
+
     /// Whether the pod's DNS queries are forwarded. A query carries data out, so a pod that may
     /// connect only to pods needs a rule for the DNS port.
     pub(in crate::network) fn forwards_dns(&self, uid: &str) -> bool {

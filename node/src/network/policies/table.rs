@@ -17,6 +17,7 @@ use ipnet::IpNet;
 use super::table_name;
 use crate::network::{
     addresses::Addresses,
+    aliases::StaticAddresses,
     rules::{chain, removal_script},
 };
 
@@ -36,6 +37,7 @@ pub(super) struct Rules {
     /// The pods that have any rule.
     pub(super) pods: Vec<Pod>,
     pub(super) groups: Vec<AddressGroup>,
+    pub(super) static_addresses: StaticAddresses,
     /// The isolated pods of each stale node.
     pub(super) stale: Vec<Vec<u32>>,
 }
@@ -84,7 +86,7 @@ impl Rules {
     /// The script that replaces all rules atomically, or removes the table.
     pub(super) fn text(&self) -> String {
         let table = table_name(&self.name);
-        if self.pods.is_empty() {
+        if self.pods.is_empty() && self.static_addresses.is_empty() {
             return removal_script(&table);
         }
         let mut text =
@@ -107,8 +109,21 @@ impl Rules {
             format!("iifname \"{name}-*\" jump egress"),
         ];
         chain(&mut text, "to_node", INPUT, &to_node);
+        self.render_static_addresses(&mut text);
         text.push_str("}\n");
         text
+    }
+
+    /// Translates static addresses after DNS and Services, and before all filters.
+    fn render_static_addresses(&self, text: &mut String) {
+        if self.static_addresses.is_empty() {
+            return;
+        }
+        let entries = self.static_addresses.iter();
+        let map =
+            set(entries.map(|((client, address), pod)| format!("{client} . {address} : {pod}")));
+        let rule = format!("dnat ip to ip saddr . ip daddr map {map}");
+        chain(text, "static_addresses", "type nat hook prerouting priority dstnat + 10", &[rule]);
     }
 
     /// Renders the chains of one direction. Pods with equal lists share their chains.

@@ -268,6 +268,7 @@ fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
         sudo_variables: container.sudo_variables.clone(),
         image_bundles: container.image_bundles.clone(),
         has_default_user: container.has_default_user,
+        has_dockerenv: container.has_dockerenv,
         writable_paths: machine.image_volumes,
         capabilities: vm_support::capability_mask(&container.security)?,
         termination_message: container.termination_message.to_string_lossy().into_owned(),

@@ -35,7 +35,7 @@ async fn the_error_names_a_sysctl_that_cannot_be_set() {
     for (name, network, expected_cause) in [
         ("net.ipv4.tcp_syncookies", Network::None, "Invalid argument"),
         ("net.ipv4.tcp_syncookies", Network::Host, "the node's network"),
-        ("net.core.somaxconn", Network::None, "not a safe sysctl"),
+        ("net.ipv4.tcp_ecn", Network::None, "not a safe sysctl"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let runtime = provider(dir.path()).await;

@@ -41,7 +41,7 @@ impl Handler for v1::Pod {
             context.check_restore(key, old, self, report)?;
             context.check_lifetime_shortening(key, old, self)?;
         }
-        Ok(())
+        context.prepare_shared_network(key, old, self, report)
     }
 
     fn validate(&self, request: &Request<'_>, report: &mut Report) {

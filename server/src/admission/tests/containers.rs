@@ -166,7 +166,6 @@ fn probes_and_handlers_have_exactly_one_action() {
         ("lifecycle: {postStart: {}}", "lifecycle.postStart"),
         ("lifecycle: {stopSignal: STOP}", "lifecycle.stopSignal"),
         ("imagePullPolicy: Sometimes", "imagePullPolicy"),
-        ("stdinOnce: true", "stdinOnce"),
     ] {
         check_only_invalid(&container(invalid), &format!("spec.containers[0].{field}"));
     }
@@ -225,7 +224,7 @@ fn safe_sysctls_and_a_shared_pid_namespace_are_accepted_and_other_sysctls_refuse
         try_create(&admin(), &pod(&valid)).unwrap();
     }
     for (invalid, field) in [
-        (with_sysctls("{name: net.core.somaxconn, value: '1'}"), "[0].name"),
+        (with_sysctls("{name: vm.max_map_count, value: '1'}"), "[0].name"),
         (with_sysctls(&format!("{ports}, {slashes}")), "[1].name"),
         (format!("hostNetwork: true, {}", with_sysctls(slashes)), "[0].name"),
         (format!("network: {{mode: host}}, {}", with_sysctls(ports)), "[0].name"),

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use boss_proto::{object::Resource, streams, v1};
+use boss_proto::{network_groups, object::Resource, streams, v1};
 use boss_raft::state::rbac::Attributes;
 use tonic::{Code, Status};
 
-use super::{SandboxCall, new_request_id};
+use super::{SandboxCall, membership, new_request_id};
 use crate::{
     admission::{Write, authorize},
     error::Error,
+    network_policy,
     reads::Consistency,
 };
 
@@ -25,7 +26,7 @@ impl SandboxCall<'_> {
         let warnings = Box::pin(self.write_network(request)).await?;
         let pod = self.pod()?;
         let generation = pod.metadata.as_ref().map_or(0, |metadata| metadata.generation);
-        let enforce = v1::EnforceNetworkRequest { generation };
+        let enforce = v1::EnforceNetworkRequest { generation, member_address: 0 };
         let sessions = &self.service.sessions;
         let enforced =
             sessions.call_node_of::<streams::EnforceNetwork>(&pod, &self.identity.uid, &enforce);
@@ -37,7 +38,20 @@ impl SandboxCall<'_> {
                 _ => Error::Precondition(message),
             }
         })?;
-        let revision = self.view().revision().0;
+        let view = self.view();
+        if !network_groups::of(&pod).is_empty()
+            && let Some(address) = network_policy::address(&view, &pod)
+        {
+            membership::wait_for_nodes(
+                self.service,
+                &view,
+                &self.identity,
+                &pod,
+                address.to_bits(),
+            )
+            .await;
+        }
+        let revision = view.revision().0;
         Ok((v1::UpdateNetworkResponse { pod: Some(pod), revision }, warnings))
     }
 

@@ -11,9 +11,12 @@ use crate::error::Error;
 /// The maximum length of `USER:GROUP`: two names of 32 bytes and a colon.
 const USER_BYTES_MAX: usize = 65;
 
-/// The size limit of command, variables and working directory as JSON. Monitors accept messages of
-/// up to 832 KiB, and running monitors cannot be upgraded.
-const ESCAPED_BYTES_MAX: usize = 768 * 1024;
+/// The size limit of command, variables and working directory as JSON. Monitors accept messages
+/// that are 64 KiB larger.
+const ESCAPED_BYTES_MAX: usize = 1536 * 1024;
+/// The size limit of the program and its arguments. With the variables, it stays below Linux's usual
+/// `ARG_MAX` of 2 MiB.
+const ARGS_BYTES_MAX: usize = 1280 * 1024;
 
 /// Validates an exec request.
 pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
@@ -44,8 +47,8 @@ pub(super) fn check_args(spec: &CommandSpec, field: &str) -> Result<(), Error> {
     let problem = match spec.args.first() {
         None => "is empty".to_owned(),
         Some(program) if program.is_empty() => "names no program".to_owned(),
-        _ if bytes > EXEC_COMMAND_BYTES_MAX => {
-            format!("has {bytes} bytes, the limit is {EXEC_COMMAND_BYTES_MAX}")
+        _ if bytes > ARGS_BYTES_MAX => {
+            format!("has {bytes} bytes, the limit is {ARGS_BYTES_MAX}")
         }
         _ if spec.args.iter().any(|argument| argument.len() >= EXEC_ARGUMENT_BYTES_MAX) => {
             format!(
@@ -128,11 +131,11 @@ mod tests {
             let command = lengths.iter().map(|bytes| "x".repeat(bytes - 1)).collect();
             check(&ExecStart { command, ..ExecStart::default() })
         };
-        let longest = [EXEC_ARGUMENT_BYTES_MAX; EXEC_COMMAND_BYTES_MAX / EXEC_ARGUMENT_BYTES_MAX];
+        let longest = [EXEC_ARGUMENT_BYTES_MAX; ARGS_BYTES_MAX / EXEC_ARGUMENT_BYTES_MAX];
         assert_eq!(check(&longest), Ok(()));
         for (lengths, limit) in [
-            ([&longest[..], &[1]].concat(), EXEC_COMMAND_BYTES_MAX),
-            (vec![2; EXEC_COMMAND_BYTES_MAX / 2], ESCAPED_BYTES_MAX),
+            ([&longest[..], &[1]].concat(), ARGS_BYTES_MAX),
+            (vec![2; ARGS_BYTES_MAX / 2], ESCAPED_BYTES_MAX),
             (vec![4, EXEC_ARGUMENT_BYTES_MAX + 1], EXEC_ARGUMENT_BYTES_MAX),
         ] {
             let message = check(&lengths).unwrap_err().to_string();

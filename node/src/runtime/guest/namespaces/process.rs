@@ -11,6 +11,7 @@ use boss_sandbox::{
     commands::{self, Store},
     control::{Feature, Request},
     logs::record::Stream,
+    wire,
 };
 use futures_util::{StreamExt, stream::BoxStream};
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -65,6 +66,15 @@ async fn attach(
         Err(Error::Unsupported(_)) => {
             return Box::pin(legacy::open(monitor, request, input, sink)).await;
         }
+        // An older monitor closes the connection when it reads the length.
+        Err(error)
+            if error.is_not_running()
+                && !monitor.has_ended()
+                && wire::encode(&open)?.len() > wire::LEGACY_FRAME_BYTES_MAX =>
+        {
+            let message = "the command is too long for a container that an older agent started: restart the container";
+            return Err(Error::Io(io::Error::other(message)));
+        }
         opened => opened?,
     };
     // Open the files now, because the container's next sandbox moves them.
@@ -82,7 +92,10 @@ async fn attach(
         (Some(outcome), _) => Ok(outcome),
         (None, Some(stored)) => stored.forward(sink).await,
         (None, None) if request.is_main() && sink.offset.is_some() => {
-            Ok(Outcome::Lost("the monitor exited without reporting an exit status".to_owned()))
+            // The monitor does not wait for ever for a caller that has stopped reading.
+            let replayed = replay(monitor, sink.offset.unwrap_or(0), sink).await;
+            let message = "the monitor exited without reporting an exit status";
+            Ok(replayed.unwrap_or_else(|_| Outcome::Lost(message.to_owned())))
         }
         (None, None) => Err(Error::Ended),
     }

@@ -15,7 +15,8 @@ const USER_NAME_BYTES_MAX: usize = 65;
 /// The maximum length of a sysctl value. The kernel reads at most one page.
 const SYSCTL_VALUE_BYTES_MAX: usize = 4_000;
 /// The capability that grants almost as much as `privileged`.
-const SYS_ADMIN: &str = "SYS_ADMIN";
+/// Kubernetes checks only this spelling, and charts rely on that.
+const SYS_ADMIN: &str = "CAP_SYS_ADMIN";
 
 pub(super) fn check_pod(spec: &PodSpec, report: &mut Report) {
     if let Some(shared) = shared_with_host(spec)
@@ -166,7 +167,7 @@ fn check_escalation(field: &str, context: &SecurityContext, report: &mut Report)
         .capabilities
         .iter()
         .flat_map(|capabilities| &capabilities.add)
-        .any(|name| matches!(name.strip_prefix("CAP_").unwrap_or(name), SYS_ADMIN | "ALL"));
+        .any(|name| name == SYS_ADMIN);
     let field_path = format!("{field}.allowPrivilegeEscalation");
     if context.privileged == Some(true) {
         report.add(field_path, "is false, but the container is privileged", "keep one of them");
@@ -202,7 +203,10 @@ fn check_sysctls(field: &str, spec: &PodSpec, entries: &[Sysctl], report: &mut R
     for (index, Sysctl { name, value }) in entries.iter().enumerate() {
         let field_path = |name: &str| format!("{field}.sysctls[{index}].{name}");
         let Some(safe) = sysctls::safe(name) else {
-            let hint = format!("pods can set {}", sysctls::SAFE.join(", "));
+            let hint = format!(
+                "pods can set {}",
+                [&sysctls::SAFE[..], sysctls::ADDITIONAL].concat().join(", ")
+            );
             report.add(field_path("name"), format!("{name:?} is not a safe sysctl"), hint);
             continue;
         };

@@ -167,6 +167,12 @@ fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> 
     if progress.target_node == spec.node_name {
         return Some(format!("it is on node {} already: choose another one", spec.node_name));
     }
+    if let Some(owner) = boss_proto::shared_network::owner(spec) {
+        return Some(format!("it uses the network of pod {}: recreate both", owner.name));
+    }
+    if let Some(obstacle) = crate::admission::shared_network::obstacle(view, record) {
+        return Some(format!("{obstacle}: remove that pod first"));
+    }
     if let Some(obstacle) = state::obstacle(spec).filter(|_| is_running) {
         return Some(format!("{obstacle}: recreate it on the other node"));
     }
