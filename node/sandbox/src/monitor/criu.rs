@@ -5,6 +5,7 @@ pub(super) mod deleted_files;
 pub(super) mod images;
 pub(super) mod open_files;
 mod protobuf;
+pub(super) mod sessions;
 pub(super) mod unix_sockets;
 
 use std::{

@@ -176,6 +176,7 @@ impl Source<'_> {
         let root = File::open(self.proc_path("root"))?.into();
         let root = Root(&root);
         let sandbox = &self.plan.spec.id.uid;
+        criu::sessions::check(dir)?;
         volumes.adapt_open_files(dir, &root)?;
         criu::deleted_files::relocate(dir, &root, sandbox)?;
         Sockets { root: &root, pids: &volumes.pids, shared: &volumes.shared, sandbox }

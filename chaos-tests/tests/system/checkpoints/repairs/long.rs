@@ -1,8 +1,14 @@
-//! Tests checkpoints of a Python program whose files and sockets have lost their paths.
+//! Tests checkpoints of Python programs with unusual process trees, and with files and sockets that
+//! have lost their paths.
 
-use boss_chaos_tests::{binaries, bossctl_run::Bossctl, cluster::Cluster};
+use boss_chaos_tests::{
+    binaries,
+    bossctl_run::Bossctl,
+    cluster::{Cluster, WAIT_TIMEOUT},
+};
+use boss_client::Sandbox;
 
-use crate::{checkpoints::on_cluster, hibernation::assert_fails};
+use crate::{checkpoints::on_cluster, hibernation::assert_fails, snapshots::apply};
 
 const REQUEST: &str = "import socket, time
 while True:
@@ -48,6 +54,55 @@ fn files_and_sockets_outlive_their_paths_in_every_network_mode() {
             let refusal = "process \"python3\" has the Unix socket \"/first\"";
             assert_fails(&bossctl, "suspend --hibernate nat", refusal).await;
             assert_intact("nat").await;
+        },
+    );
+}
+
+#[test]
+fn a_process_tree_is_restored_or_refused_while_it_still_runs() {
+    /// Prints the PID, parent, group and session of the program's live processes.
+    const LIST: &str = "until test -e /built; do sleep 0.02; done
+        cat /proc/[0-9]*/stat | grep '(python3) [^Z]' | cut -d ' ' -f 1,4-6";
+    on_cluster(
+        1,
+        |_| (),
+        async |cluster: Cluster| {
+            let bossctl = Bossctl::of(&cluster);
+            let image = binaries::find_tool("tools/python.tar").display().to_string();
+            bossctl.succeed(&["--timeout", "5m", "image", "import", &image]).await;
+            for (name, steps, refusal) in [
+                ("unreaped-command", "(s(z)z)", None),
+                ("unreaped-jobs", "(s(gz)(g(z)z)()z)", None),
+                ("daemon", "(s()z)w", None),
+                ("late-setsid", "(s(()s))", None),
+                ("zombie-of-subreaper", "(sr(s(z)z)w)", None),
+                ("daemon-of-subreaper", "(sr(s()z)w)", Some("subreaper")),
+                ("abandoned-group", "(g()j)", Some("its leader has left")),
+            ] {
+                let container = serde_json::json!({
+                    "name": "main", "image": "localhost/python", "imagePullPolicy": "Never", "init": false,
+                    "command": ["python3", "-c", include_str!("process_tree.py"), steps],
+                });
+                let spec =
+                    format!("{{terminationGracePeriodSeconds: 0, containers: [{container}]}}");
+                apply(
+                    &bossctl,
+                    &[&format!("kind: Pod\nmetadata: {{name: {name}}}\nspec: {spec}\n")],
+                )
+                .await;
+                let sandbox = Sandbox::named(&cluster.client(1), "default", name);
+                sandbox.wait_ready(WAIT_TIMEOUT).await.unwrap();
+                let list = async || bossctl.succeed(&["exec", name, "--", "sh", "-c", LIST]).await;
+                let before = list().await;
+                assert!(before.starts_with("1 0 1 1\n"), "{name}: {before}");
+                match refusal {
+                    Some(cause) => {
+                        assert_fails(&bossctl, &format!("suspend --hibernate {name}"), cause).await
+                    }
+                    None => drop(sandbox.hibernate(None).await.unwrap()),
+                }
+                assert_eq!(list().await, before, "{name}");
+            }
         },
     );
 }

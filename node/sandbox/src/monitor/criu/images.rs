@@ -56,6 +56,7 @@ pub(in crate::monitor) struct Destination<'a> {
 
 /// Adapts the images in `dir`. It can be repeated for another destination.
 pub(in crate::monitor) fn adapt(dir: &Path, destination: &Destination<'_>) -> io::Result<()> {
+    super::sessions::repair(dir)?;
     edit_each(dir, "files", |file| {
         file.edit(FILE_SOCKET, |socket| {
             adapt_socket(socket, destination);
