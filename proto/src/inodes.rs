@@ -17,6 +17,8 @@ pub const ON_TMPFS: &str = "OpenOnTmpfs";
 /// The condition of a restored pod that lists the files with new inode numbers, and the reason of
 /// the event about them.
 pub const CHANGED: &str = "InodesChanged";
+/// Precedes the list of such files in the message of a failed hibernation.
+pub const STILL_IN_USE: &str = "the pod keeps running, with InodesInUse";
 /// The field manager with which a drain requests its moves.
 pub const DRAIN_FIELD_MANAGER: &str = "bossctl-drain";
 /// The key that lists such files in the image configuration of a snapshot with memory.

@@ -54,6 +54,8 @@ enum Outcome {
     Moved,
     Hibernated,
     Failed,
+    /// The pod relies on inode numbers, and cannot be hibernated.
+    Blocked(String),
 }
 
 /// Moves the pods, and returns those that stay. `deadline` is on the monotonic clock.
@@ -73,6 +75,11 @@ pub(super) async fn move_pods(
             Outcome::Moved => {}
             Outcome::Hibernated => remaining.hibernated.push(pod),
             Outcome::Failed => remaining.unmoved.push(pod),
+            Outcome::Blocked(problem) => {
+                let action = format!("cannot hibernate {}", key_of(&pod));
+                let hint = "the node stays cordoned: remove the cause, or stop or delete the pod; then drain again";
+                return Err(Failure::new(Exit::Conflict, action, problem).with_hint(hint));
+            }
         }
     }
     Ok(remaining)
@@ -82,6 +89,10 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
     let key = key_of(pod);
     let name = &key.name;
     let stays = |problem: &dyn std::fmt::Display| {
+        let problem = problem.to_string();
+        if problem.contains(inodes::STILL_IN_USE) {
+            return Outcome::Blocked(output::clean(&problem));
+        }
         let node = pod.spec.as_ref().map_or("", |spec| &spec.node_name);
         terminal::print(&format!(
             "pods/{name} hibernated on {node}{}\n",
@@ -126,7 +137,10 @@ async fn hibernate_if_inodes_are_in_use(pod: &Pod, sandbox: &Sandbox) -> Option<
     if !has_processes || !is_container || inodes::has_consent(pod) {
         return None;
     }
-    let problem = inodes::obstacle(&sandbox.hibernate(None).await.ok()?);
+    let problem = match sandbox.hibernate(None).await.map_err(|error| error.to_string()) {
+        Ok(hibernated) => inodes::obstacle(&hibernated),
+        Err(cause) => return cause.contains(inodes::STILL_IN_USE).then_some(cause),
+    };
     if problem.is_none() {
         // The eviction also removes a pod that has not woken.
         sandbox.resume().await.ok();

@@ -190,21 +190,22 @@ impl Engine {
         let quota = self.checkpoint_quota(uid);
         self.sandbox_tasks.spawn("hibernate", async move {
             let _guard = lock.await;
-            let checks = async {
-                inodes::check_idle(desired.as_deref(), &*runtime, &ids).await?;
-                Box::pin(quota.check(&*runtime, &ids)).await
+            let save = async {
+                Box::pin(quota.check(&*runtime, &ids)).await?;
+                let saved = match &ids[..] {
+                    [id] => runtime.hibernate(id).await,
+                    ids => runtime.hibernate_pod(ids).await,
+                };
+                saved.map_err(|error| error.to_string())
             };
-            if let Err(refusal) = checks.await {
-                return reply
-                    .report(Progress::Hibernation(HibernationEvent::Saved(Err(refusal))))
-                    .await;
+            let mut saved = inodes::check_idle(desired.as_deref(), &*runtime, &ids).await;
+            if saved.is_ok()
+                && let Err(cause) = save.await
+            {
+                saved =
+                    Err(inodes::add_to_failure(cause, desired.as_deref(), &*runtime, &ids).await);
             }
-            let saved = match &ids[..] {
-                [id] => runtime.hibernate(id).await,
-                ids => runtime.hibernate_pod(ids).await,
-            };
-            let event = HibernationEvent::Saved(saved.map_err(|error| error.to_string()));
-            reply.report(Progress::Hibernation(event)).await;
+            reply.report(Progress::Hibernation(HibernationEvent::Saved(saved))).await;
         });
     }
 

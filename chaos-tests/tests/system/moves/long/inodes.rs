@@ -10,7 +10,7 @@ use boss_chaos_tests::{
 };
 use boss_proto::{hibernation, inodes, v1};
 
-use crate::hibernation::{cluster, event};
+use crate::hibernation::{assert_fails, cluster, event};
 
 /// Opens the database in its argument. On each request it opens and closes a second connection, which
 /// loses the next commit if SQLite takes the file for another one. It also holds a FIFO and a lock file.
@@ -64,9 +64,22 @@ async fn a_database_keeps_its_inode_numbers_or_its_owner_is_told() {
     bossctl.succeed(&["cordon", "node-2"]).await;
     start(&bossctl, "wal", "/app/state", "wal").await;
     bossctl.succeed(&["uncordon", "node-2"]).await;
+    Box::pin(a_drain_fails_if_it_cannot_hibernate(&bossctl)).await;
     Box::pin(a_drain_hibernates_in_place_and_the_wake_loses_nothing(&mut cluster)).await;
     Box::pin(explicit_requests_warn(&cluster)).await;
     Box::pin(an_idle_pod_stays_unless_its_owner_consents(&cluster)).await;
+}
+
+async fn a_drain_fails_if_it_cannot_hibernate(bossctl: &Bossctl) {
+    // A deleted file with another hard link cannot be saved.
+    let hold = "touch /held; ln /held /link; exec 3< /held; rm /held; sleep 600 > /dev/null 2>&1 & echo $!";
+    let holder = bossctl.succeed(&["command", "run", "wal", "--", "sh", "-c", hold]).await;
+    for other_node in ["cordon", "uncordon"] {
+        bossctl.succeed(&[other_node, "node-2"]).await;
+        assert_fails(bossctl, "drain node-1 --force", "/app/state").await;
+    }
+    bossctl.succeed(&["exec", "wal", "--", "sh", "-c", &format!("kill {holder}")]).await;
+    bossctl.succeed(&["uncordon", "node-1"]).await;
 }
 
 async fn a_drain_hibernates_in_place_and_the_wake_loses_nothing(cluster: &mut Cluster) {

@@ -32,10 +32,30 @@ pub(super) async fn check_idle(
     if !desired.is_some_and(needs_check) {
         return Ok(());
     }
-    let pids = ids.iter().flat_map(|id| runtime.checkpoint_processes(id)).collect();
-    let mut files = crate::runtime::inodes::find(pids).await;
+    let mut files = find(runtime, ids).await;
     files.retain(|file| file.is_on_tmpfs);
     inodes::describe(&files).map_or(Ok(()), |files| Err(report::refusal(&files)))
+}
+
+/// Adds such files to the cause of a failed hibernation, so that a drain does not evict the pod instead.
+pub(super) async fn add_to_failure(
+    cause: String,
+    desired: Option<&v1::Pod>,
+    runtime: &dyn Runtime,
+    ids: &[SandboxId],
+) -> String {
+    if desired.is_none_or(report::has_consent) {
+        return cause;
+    }
+    match inodes::describe(&find(runtime, ids).await) {
+        Some(files) => format!("{cause}; {}: {files}", report::STILL_IN_USE),
+        None => cause,
+    }
+}
+
+async fn find(runtime: &dyn Runtime, ids: &[SandboxId]) -> Vec<inodes::OpenFile> {
+    let pids = ids.iter().flat_map(|id| runtime.checkpoint_processes(id)).collect();
+    crate::runtime::inodes::find(pids).await
 }
 
 /// Frees the device numbers that the hibernated pod has reserved, if any.
