@@ -22,6 +22,11 @@ pub const BUILD_LABEL: &str = "boss.dev/build";
 pub const SECRETS_VOLUME: &str = "secrets";
 /// The container of a step's pod.
 pub const STEP_CONTAINER: &str = "step";
+/// The prefix of the names of the volumes for `RUN --mount`.
+pub const MOUNT_VOLUME_PREFIX: &str = "build-mount-";
+/// Stands for a command that is too long for a pod's spec. The agent takes the command from
+/// [`STEP_ANNOTATION`], and an older one reports that this program does not exist.
+pub const LONG_COMMAND: &str = "/dev/upgrade-the-agent-for-long-commands";
 /// The `BuildAnswer.reason` for a snapshot that the node could not fetch.
 pub const INPUT_UNAVAILABLE: &str = "InputUnavailable";
 /// The prefix of the names of cache entries. No PodSnapshot has a dot in its name, so both kinds

@@ -26,7 +26,7 @@ pub use stored_config::{ReplacedVariable, StoredConfig};
 use self::instruction::{Instruction, Keyword};
 
 /// The maximum size of a Dockerfile.
-pub const BYTES_MAX: usize = 512 << 10;
+pub const BYTES_MAX: usize = 1 << 20;
 /// The maximum number of stages, which also limits the planner's recursion.
 const STAGES_MAX: usize = 128;
 

@@ -28,8 +28,19 @@ pub struct Options {
     pub target: String,
     /// The ids of the secrets that the build has.
     pub secrets: BTreeSet<String>,
+    /// The images that replace the stages or images of these names.
+    pub named_contexts: BTreeMap<String, String>,
     /// The architecture of the nodes, such as `amd64`. If empty, `FROM --platform` is not checked.
     pub architecture: String,
+}
+
+impl Options {
+    /// Returns the image that replaces a stage or an image. Contexts have familiar image names.
+    fn named_context(&self, name: &str) -> Option<&str> {
+        let familiar = name.trim_start_matches("docker.io/").trim_start_matches("library/");
+        let names = [name, familiar.trim_end_matches(":latest"), &name.to_ascii_lowercase()];
+        names.iter().find_map(|name| self.named_contexts.get(*name)).map(String::as_str)
+    }
 }
 
 /// The outcome of [`Dockerfile::plan`].
@@ -54,6 +65,23 @@ impl Dockerfile {
         options: &Options,
         images: &BTreeMap<String, ImageConfig>,
     ) -> Result<Planned, Error> {
+        self.evaluate(options, images, &mut BTreeSet::new())
+    }
+
+    /// Returns the ids of the secrets that steps mount and `options` lacks, up to the first required one.
+    pub fn missing_secrets(&self, options: &Options) -> BTreeSet<String> {
+        let mut missing = BTreeSet::new();
+        // Errors are left to `plan`.
+        let _ = self.evaluate(options, &BTreeMap::new(), &mut missing);
+        missing
+    }
+
+    fn evaluate(
+        &self,
+        options: &Options,
+        images: &BTreeMap<String, ImageConfig>,
+        missing_secrets: &mut BTreeSet<String>,
+    ) -> Result<Planned, Error> {
         let target = self.target(&options.target)?;
         let mut planner = Planner {
             file: self,
@@ -62,6 +90,7 @@ impl Dockerfile {
             budget: Budget::new(),
             globals: predefined_args(options, self.stages[target].name.as_deref()),
             missing: BTreeMap::new(),
+            missing_secrets,
             stages: Vec::new(),
             states: Vec::new(),
         };
@@ -131,6 +160,7 @@ struct Planner<'a> {
     globals: Variables,
     /// The images that are not in `images`, with the line of their first use.
     missing: BTreeMap<String, u32>,
+    missing_secrets: &'a mut BTreeSet<String>,
     stages: Vec<Stage>,
     /// The final state of each of `stages`.
     states: Vec<StageState>,
@@ -234,10 +264,12 @@ impl Planner<'_> {
         let scope = self.scope(&self.globals);
         values::check_platform(&scope.expand(from.flag("platform"))?, &self.options.architecture)?;
         let name = scope.expand(&from.args[0])?;
-        let source = match self.file.find_stage(&name, position) {
-            Some(earlier) => Source::Stage(self.stage(earlier)?),
-            None => self.image(&name, from.line)?,
-        };
+        let source =
+            match (self.options.named_context(&name), self.file.find_stage(&name, position)) {
+                (Some(image), _) => self.image(image, from.line)?,
+                (None, Some(earlier)) => Source::Stage(self.stage(earlier)?),
+                (None, None) => self.image(&name, from.line)?,
+            };
         let state = match &source {
             Source::Stage(index) => self.states[*index].clone(),
             Source::Image(reference) => match self.images.get(reference) {
@@ -278,6 +310,9 @@ impl Planner<'_> {
                 "a stage such as FROM $IMAGE AS NAME; from takes no variables",
             )
             .at(line));
+        }
+        if let Some(image) = self.options.named_context(name) {
+            return self.image(image, line);
         }
         let named = |before| self.file.find_stage(name, before);
         match name

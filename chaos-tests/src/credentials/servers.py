@@ -54,6 +54,12 @@ class Https(http.server.BaseHTTPRequestHandler):
     def log_message(self, format: str, *args: object) -> None:
         pass
 
+    def handle_expect_100(self) -> bool:
+        if self.path != "/too-large":
+            return super().handle_expect_100()
+        self.reply(413, b"", {"Connection": "close"})
+        return False
+
     def reply(self, status: int, body: bytes, headers: dict[str, str]) -> None:
         self.send_response(status)
         for name, value in ({"Content-Length": str(len(body))} | headers).items():
@@ -80,6 +86,9 @@ class Https(http.server.BaseHTTPRequestHandler):
             self.private(authorization, body)
         elif self.path == "/redirect":
             self.reply(302, b"", {"Location": "https://other.test/", "Echo": authorization})
+        elif self.path == "/head":
+            lines = "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
+            self.wfile.write(f"HTTP/1.1 200 Fine\r\ncontent-LENGTH: {len(lines)}\r\nConnection: close\r\n\r\n{lines}".encode())
         elif self.path == "/events":
             self.reply(200, b"first\n", {"Content-Length": "13"})
             next_event.acquire()

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "the helpers are test code")]
 
 mod failures;
+mod inputs;
 mod tenants;
 
 use boss_chaos_tests::{

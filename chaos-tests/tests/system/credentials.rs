@@ -74,6 +74,7 @@ fn a_value_reaches_only_its_hosts_and_never_the_sandbox() {
         assert!(!visible.contains(VALUE) && !visible.contains("PRIVATE KEY-"));
         let checks = "check_injection(), check_scope(), check_other_destinations(), check_bodies()";
         evaluate(&fixture, "box", checks).await;
+        evaluate(&fixture, "box", "check_unchanged()").await;
         assert!(!fixture.cluster.log_of(fixture.cluster.node_name(0)).contains(VALUE));
 
         fixture.set_secret("api", json!({"key": "the-second-value\n"})).await;

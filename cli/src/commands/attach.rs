@@ -26,6 +26,10 @@ use crate::{
 /// How long to wait for the node to confirm a detach, for a process that would otherwise be killed
 /// with the connection.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a process that would only hold its output for a reconnect.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long to retry the first connection to a process that this command has started.
+const STARTED_CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The settings of an attach session.
 pub(super) struct Attachment {
@@ -121,14 +125,15 @@ impl Attachment {
         };
         state.recipient.send_replace(None);
         if matches!(outcome, Ok(Outcome::Detached | Outcome::Signalled(signals::SIGINT)))
-            && self.on_disconnect == OnDisconnect::Kill
             && let Some(program) = &mut state.program
         {
             let detach = async {
                 program.input().detach().await;
                 print_output(program, &mut state.offset).await
             };
-            let _ = tokio::time::timeout(DETACH_TIMEOUT, detach).await;
+            let is_killed = self.on_disconnect == OnDisconnect::Kill;
+            let timeout = if is_killed { DETACH_TIMEOUT } else { RELEASE_TIMEOUT };
+            let _ = tokio::time::timeout(timeout, detach).await;
         }
         outcome.map_err(|error| {
             Failure::from_sandbox(format!("cannot follow pods/{}", self.pod()), &error)
@@ -138,6 +143,9 @@ impl Attachment {
     /// Streams the session, reconnecting as needed.
     async fn stream_with_reconnect(&self, state: &mut AttachState) -> Result<Outcome, Error> {
         let mut reconnector = Reconnector::new(self.on_disconnect);
+        if self.from_start {
+            reconnector.first_timeout = STARTED_CONNECT_TIMEOUT;
+        }
         loop {
             let previous_offset = state.offset;
             let error = match self.stream_once(state).await {

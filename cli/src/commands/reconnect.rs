@@ -52,13 +52,20 @@ impl OnDisconnect {
 /// The retry state across successive connections to one program.
 pub(super) struct Reconnector {
     timeout: Duration,
+    /// The time to retry the first connection during an outage.
+    pub(super) first_timeout: Duration,
     lost_at: Option<Duration>,
     has_warned: bool,
 }
 
 impl Reconnector {
     pub(super) fn new(on_disconnect: OnDisconnect) -> Self {
-        Self { timeout: on_disconnect.reconnect_timeout(), lost_at: None, has_warned: false }
+        Self {
+            timeout: on_disconnect.reconnect_timeout(),
+            first_timeout: FIRST_CONNECT_TIMEOUT,
+            lost_at: None,
+            has_warned: false,
+        }
     }
 
     /// Resets the state after data was received from the program again.
@@ -77,7 +84,9 @@ impl Reconnector {
     ) -> Result<bool, Error> {
         let now = SystemClock.boottime();
         let lost_for = now.saturating_sub(*self.lost_at.get_or_insert(now));
-        let timeout = if was_connected { self.timeout } else { FIRST_CONNECT_TIMEOUT };
+        let is_refused = error.api().is_some_and(|error| error.detail().reason == "NODE_REFUSED");
+        let first_timeout = if is_refused { FIRST_CONNECT_TIMEOUT } else { self.first_timeout };
+        let timeout = if was_connected { self.timeout } else { first_timeout };
         if !error.is_transient() || lost_for > timeout {
             return Err(error);
         }

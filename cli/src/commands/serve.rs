@@ -151,8 +151,9 @@ async fn bind_docker_socket(path: Option<PathBuf>) -> Result<(UnixListener, Sock
     }
 }
 
-/// Returns the shell commands that point Docker clients to the socket. BuildKit's protocol is not
-/// served, and the reaper of Testcontainers would need the socket inside a container.
+/// Returns the shell commands that point Docker clients to the socket. Only the classic builder takes
+/// URLs and archives as contexts, and the reaper of Testcontainers would need the socket inside a
+/// container.
 fn docker_variables(socket: &SocketFile) -> String {
     let path = socket.0.display().to_string().replace('\'', r"'\''");
     format!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_proto::v1;
+use boss_proto::{lifetime, v1};
 use tonic::Streaming;
 
 use super::{Error, Progress, Sandbox};
@@ -29,6 +29,8 @@ pub struct Logs {
     records: Option<Box<Streaming<v1::LogRecord>>>,
     /// The sequence number of the last record that was returned.
     last_sequence: Option<u64>,
+    /// The Unix time of a request for new lines only. It is the position until a record has arrived.
+    since_ms: u64,
 }
 
 impl Sandbox {
@@ -53,8 +55,10 @@ impl Sandbox {
             previous: options.previous,
             all_executions,
         };
+        let since_ms =
+            if options.tail_lines == Some(0) { self.client.clock().unix_millis() } else { 0 };
         let records = Some(Box::new(self.client.logs(request.clone()).await?));
-        Ok(Logs { sandbox: self.clone(), request, records, last_sequence: None })
+        Ok(Logs { sandbox: self.clone(), request, records, last_sequence: None, since_ms })
     }
 }
 
@@ -63,11 +67,7 @@ impl Logs {
     pub async fn next(&mut self) -> Result<Option<v1::LogRecord>, Error> {
         loop {
             let cause = match self.read().await {
-                Ok(Some(record))
-                    if self.last_sequence.is_some_and(|last| record.sequence <= last) =>
-                {
-                    continue;
-                }
+                Ok(Some(record)) if self.is_before_position(&record) => continue,
                 Ok(Some(record)) => {
                     self.last_sequence = Some(record.sequence);
                     return Ok(Some(record));
@@ -84,10 +84,17 @@ impl Logs {
             // Request everything and skip the records already returned. Unlike a line count, this
             // neither loses nor repeats any. The execution that was being read may have ended
             // meanwhile.
-            if self.last_sequence.is_some() {
-                (self.request.tail_lines, self.request.previous) = (None, true);
-            }
+            self.request.tail_lines = None;
+            self.request.previous |= self.last_sequence.is_some();
             tokio::time::sleep(RETRY_BACKOFF).await;
+        }
+    }
+
+    fn is_before_position(&self, record: &v1::LogRecord) -> bool {
+        match self.last_sequence {
+            Some(last) => record.sequence <= last,
+            None if self.request.tail_lines.is_some() => false,
+            None => record.time.as_ref().map_or(0, lifetime::unix_ms) < self.since_ms,
         }
     }
 

@@ -2,6 +2,7 @@
 //! all of them. See decision 0156.
 
 mod build;
+mod buildkit;
 mod catalog;
 mod commit;
 mod config;
@@ -48,6 +49,7 @@ pub(crate) fn routes() -> Router<Engine> {
         .route("/build", post(build::build))
         .route("/build/prune", post(build::prune))
         .route("/commit", post(commit::commit))
+        .merge(buildkit::routes())
 }
 
 /// Image names contain slashes, so the router cannot match what follows them.

@@ -115,27 +115,11 @@ mod tests {
     fn the_bundle_gets_the_cas_that_the_image_names_once() {
         let root = tempfile::tempdir().unwrap();
         let root_dir = RootDir::new(File::open(root.path()).unwrap().into());
-        root_dir
-            .write(
-                "/opt/company.crt",
-                b"company
-",
-            )
-            .unwrap();
+        root_dir.write("/opt/company.crt", b"company\n").unwrap();
         let named = ["/opt/company.crt", "/missing", BUNDLE].map(str::to_owned);
-        for certificate in [
-            "first
-", "second
-",
-        ] {
+        for certificate in ["first\n", "second\n"] {
             install(&root_dir, certificate, &[], &named).unwrap();
-            assert_eq!(
-                root_dir.read(BUNDLE).unwrap(),
-                format!(
-                    "company
-{certificate}"
-                )
-            );
+            assert_eq!(root_dir.read(BUNDLE).unwrap(), format!("company\n{certificate}"));
         }
     }
 }

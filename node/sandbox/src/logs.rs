@@ -6,7 +6,7 @@ pub mod writer;
 
 use std::{fs, io, path::Path};
 
-use crate::files::LogLimits;
+use crate::files::{FINAL_OUTPUT, LogLimits};
 
 /// The file with the first sequence number after the records that were copied from an earlier
 /// execution.
@@ -30,19 +30,18 @@ pub fn link(dir: &Path, to: &Path) -> io::Result<()> {
 /// Returns the size of the log of the sandbox in `dir`.
 #[must_use]
 pub fn bytes(dir: &Path) -> u64 {
-    segments(dir).filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum()
+    paths(dir).filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
 }
 
-/// Returns the files of the log of the sandbox in `dir`.
+/// Returns the files of the log of the sandbox in `dir`, with the output that is kept for clients.
 pub fn paths(dir: &Path) -> impl Iterator<Item = std::path::PathBuf> {
-    segments(dir).map(|segment| segment.path())
+    let final_output = Some(dir.join(FINAL_OUTPUT)).filter(|path| path.exists());
+    segments(dir).map(|segment| segment.path()).chain(final_output)
 }
 
 /// Replaces the log of an exited sandbox with the single line `reason`.
 pub fn replace(dir: &Path, attempt: u32, reason: &str, time_us: u64) -> io::Result<()> {
-    for segment in segments(dir) {
-        fs::remove_file(segment.path())?;
-    }
+    paths(dir).try_for_each(fs::remove_file)?;
     let mut log = writer::LogWriter::create(dir.to_owned(), attempt, LogLimits::default())?;
     let line = format!("{reason}\n");
     log.append(record::Stream::Stderr, line.as_bytes(), time_us);

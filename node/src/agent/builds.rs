@@ -13,7 +13,7 @@ use std::{io, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
-use boss_dockerfile::Operation;
+use boss_dockerfile::{Operation, Source};
 use boss_proto::{
     builds::INPUT_UNAVAILABLE,
     snapshots::MESSAGE_BYTES_MAX,
@@ -142,7 +142,7 @@ impl Builds {
                     self.images.missing_context_files(namespace_uid, call.digests).await?;
             }
             Some(Body::Checksum(call)) => {
-                response.digests = self.checksum(namespace_uid, call).await?
+                response.digests = Box::pin(self.checksum(namespace_uid, call)).await?
             }
             Some(Body::Inspect(call)) => {
                 let (content, pulled) = Box::pin(self.inspect(namespace, &call)).await?;
@@ -173,8 +173,25 @@ impl Builds {
             Operation::Copy(copy) => Ok(copy),
             _ => Err(Error::Other("only COPY and ADD have a checksum")),
         };
-        let copies = call.operations.iter().map(parse).collect::<Result<_, Error>>()?;
-        Ok(self.images.checksum_context(namespace_uid, call.context_digest, copies).await?)
+        let copies = call.operations.iter().map(parse).collect::<Result<Vec<_>, Error>>()?;
+        if !call.context_digest.is_empty() {
+            return Ok(self
+                .images
+                .checksum_context(namespace_uid, call.context_digest, copies)
+                .await?);
+        }
+        let mut digests = Vec::new();
+        for copy in copies {
+            let Source::Image(uid) = &copy.from else {
+                return Err(Error::Other("a checksum needs a context or the uid of a snapshot"));
+            };
+            let (image, _) = self
+                .images
+                .snapshot(uid)
+                .ok_or(Error::Other("the node does not have the snapshot"))?;
+            digests.push(self.images.checksum_image(image, copy).await?);
+        }
+        Ok(digests)
     }
 
     async fn upload(

@@ -1,6 +1,7 @@
 //! The store's part of image builds: build contexts, and the steps that need no sandbox. The result
 //! of each step is a snapshot. See decision 0142.
 
+mod checksum;
 mod context;
 mod copy;
 pub mod download;

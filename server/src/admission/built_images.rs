@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use boss_proto::{
     annotations::MUTATED_BY,
-    builds::{BUILD_LABEL, BUILT_IMAGES_ANNOTATION, STEP_ANNOTATION},
-    intent::SandboxClass,
+    builds::{
+        BUILD_LABEL, BUILT_IMAGES_ANNOTATION, MOUNT_VOLUME_PREFIX, STEP_ANNOTATION, STEP_CONTAINER,
+    },
+    intent::{RestartPolicy, SandboxClass},
     references, snapshots,
     v1::{Container, Pod, PodSpec},
 };
@@ -22,25 +24,52 @@ impl AdmissionContext<'_> {
         {
             let field = format!("metadata.annotations[{STEP_ANNOTATION:?}]");
             report.add(field, "is set by the build controller only", "use `bossctl build`");
-        }
-        // The agent writes into a step's volumes by path, so no running container may share them.
-        let has_others =
-            |spec: &PodSpec| containers(spec).count() + spec.ephemeral_containers.len() > 1;
-        if annotation(pod, STEP_ANNOTATION).is_some() && pod.spec.as_ref().is_some_and(has_others) {
-            let problem = "a build step has only one container";
-            match annotation(pod, MUTATED_BY).filter(|_| old.is_none()) {
-                Some(webhooks) => report.add(
-                    "spec",
-                    format!("{problem}, but a webhook has added another ({webhooks})"),
-                    format!("exclude the label {BUILD_LABEL} in the webhook's objectSelector"),
-                ),
-                None => report.add("spec", problem, "debug it with exec"),
-            }
+        } else if annotation(pod, STEP_ANNOTATION).is_some() {
+            self.admit_step(old.is_none(), pod, report);
         }
         match old {
             Some(old) => keep_images(old, pod),
             None => self.resolve_tags(pod),
         }
+    }
+
+    /// Turns injected containers into sidecar containers, which start before the step and end with it.
+    fn admit_step(&self, is_new: bool, pod: &mut Pod, report: &mut Report) {
+        let (Some(metadata), Some(spec)) = (&pod.metadata, &mut pod.spec) else { return };
+        if !spec.ephemeral_containers.is_empty() {
+            report.add(
+                "spec",
+                "a build step cannot have ephemeral containers",
+                "debug it with exec",
+            );
+        }
+        if !is_new {
+            return;
+        }
+        for injected in spec.containers.extract_if(.., |container| container.name != STEP_CONTAINER)
+        {
+            let restart_policy = RestartPolicy::Always.to_string();
+            spec.init_containers.push(Container { restart_policy, ..injected });
+        }
+        let mut mounts = spec.init_containers.iter().flat_map(|container| &container.volume_mounts);
+        let problem = if spec.init_containers.is_empty() {
+            return;
+        } else if mounts.any(|mount| mount.name.starts_with(MOUNT_VOLUME_PREFIX)) {
+            // The agent writes into these volumes by path, so no running container may share them.
+            "it cannot share the volumes of RUN --mount"
+        } else if !super::image_keys::required(self.view, &metadata.namespace).is_empty() {
+            "its signature cannot be verified in a build step"
+        } else if matches!(SandboxClass::resolve(spec), Ok(SandboxClass::Microvm)) {
+            "a step in a microVM has only one"
+        } else {
+            return;
+        };
+        let webhooks = metadata.annotations.get(MUTATED_BY).map_or("", String::as_str);
+        report.add(
+            "spec",
+            format!("a webhook has added a container ({webhooks}), but {problem}"),
+            format!("exclude the label {BUILD_LABEL} in the webhook's objectSelector"),
+        );
     }
 
     fn resolve_tags(&self, pod: &mut Pod) {
@@ -99,10 +128,6 @@ fn images_mut(spec: &mut PodSpec) -> impl Iterator<Item = (String, &mut String)>
         Some((format!("volumes/{}", volume.name), &mut source.reference))
     });
     containers.map(|container| (container.name.clone(), &mut container.image)).chain(volumes)
-}
-
-fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    spec.containers.iter().chain(&spec.init_containers)
 }
 
 fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a String> {

@@ -94,12 +94,17 @@ impl Planner<'_> {
         }))
     }
 
-    fn secret(&self, options: &MountOptions, state: &StageState) -> Result<Option<Mount>, Error> {
+    fn secret(
+        &mut self,
+        options: &MountOptions,
+        state: &StageState,
+    ) -> Result<Option<Mount>, Error> {
         let given = |key| Some(options.get(key).to_owned()).filter(|value| !value.is_empty());
         let id = given("source").or(given("id")).or(given("target").map(|path| file_name(&path)));
         let id = id.ok_or("the secret mount has no id: add id=NAME")?;
         let access = options.access(0o400)?;
         if !self.options.secrets.contains(&id) {
+            self.missing_secrets.insert(id.clone());
             if values::boolean("required", options.get("required"))? == Some(true) {
                 let id = summary(&id);
                 return Err(

@@ -5,9 +5,9 @@ use serde_json::json;
 use super::{Done, Operation, create};
 use crate::explore::{
     checks::PROBE,
-    model::{Model, ROOT, Sandbox, Webhook, tenant},
+    model::{Model, ROOT, Sandbox, tenant},
     step::Step,
-    surroundings::{image, webhooks},
+    surroundings::image,
     world::{World, object},
 };
 
@@ -25,12 +25,7 @@ async fn build(world: &mut World, step: Step) -> Done {
     let dockerfile = format!("FROM {}\nRUN {PROBE} write {path} {token} 300", image::NAME);
     let command = world.spawn(tenant, "build -q -t built -", Some(&dockerfile));
     let output = world.finish(command).await?;
-    let has_injector = matches!(
-        world.model.webhooks.get(tenant),
-        Some(Webhook::AppendSidecar | Webhook::PrependSidecar)
-    );
-    let reasons: &[&str] = if has_injector { &[webhooks::NAME] } else { &[] };
-    if world.explain(tenant, output, reasons)?.is_none() {
+    if world.explain(tenant, output, &[])?.is_none() {
         return Ok(());
     }
     let mut sandbox = Sandbox {

@@ -140,5 +140,5 @@ spec:
     let options = WriteOptions::default();
     let result =
         client.patch_kubernetes(&key, patch, Subresource::EphemeralContainers, &options).await;
-    assert!(format!("{result:?}").contains("only one container"), "{result:?}");
+    assert!(format!("{result:?}").contains("cannot have ephemeral"), "{result:?}");
 }

@@ -72,6 +72,21 @@ def check_injection() -> None:
     assert events.readline() == b"second\n"
 
 
+def check_unchanged() -> None:
+    def exchange(head: str) -> str:
+        with connect("api.test").sock as stream:
+            stream.sendall(f"{head}\r\n".encode())
+            return str(stream.makefile("rb").read().decode())
+
+    fields = ["HOST: api.test:443", "Connection: close", f"authoriZation: {KEY}", "Cookie: a=1", "cookie: b=2"]
+    lines = "".join(f"{field}\r\n" for field in fields + [f"x-Field-{number}: {number}" for number in range(90)])
+    received = lines.replace(KEY, VALUE)
+    response = exchange(f"GET /head HTTP/1.1\r\n{lines}")
+    assert response == f"HTTP/1.1 200 Fine\r\ncontent-LENGTH: {len(received)}\r\nConnection: close\r\n\r\n{received}", response
+    response = exchange("PUT /too-large HTTP/1.1\r\nHost: api.test\r\nContent-Length: 9\r\nExpect: 100-continue\r\n")
+    assert response.startswith("HTTP/1.1 413"), response
+
+
 def check_scope() -> None:
     request = seen("git.test", "GET /repo/file", Fixed="own")
     assert (request["authorization"], request["fixed"]) == (VALUE, f"Bearer {VALUE}"), request

@@ -50,6 +50,15 @@ fn skipped_output_is_reported_to_the_client() {
 }
 
 #[test]
+fn a_template_may_use_ids_above_65535() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start_with_jupyter()).await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        succeed(&python, &["-B", &script("sdk.py"), "LargeIds"]).await;
+    });
+}
+
+#[test]
 fn jupyter_kernels_the_cli_and_an_older_sdk_work() {
     in_network_namespace(async || {
         let (cluster, serve) = Box::pin(start_with_jupyter()).await;

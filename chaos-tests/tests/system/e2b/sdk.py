@@ -462,6 +462,21 @@ class Templates(Case):
         self.assertEqual(self.create("saved:stable").files.read("file"), "kept")
 
 
+class LargeIds(Case):
+    def test_a_sandbox_can_use_the_files_and_users_that_had_large_ids(self):
+        script = (
+            "mkdir -p /opt && echo text >note && tar --owner=231664 --group=89939 --mode=4600 -cf a.tar note && tar -C /opt -xf a.tar"
+            " && groupadd -g 70000 staff2 && useradd -l -m -u 1000680000 -g staff2 ann"
+        )
+        template = e2b.Template().from_image("python:3.12").run_cmd(script, user="root")
+        e2b.Template.build(template.set_user("ann").run_cmd("echo own >/home/ann/note"), "owners")
+        box = self.create("owners")
+        as_root = box.commands.run("stat -c %a /opt/note; echo more >>/opt/note; cat /opt/note", user="root")
+        self.assertEqual(as_root.stdout, "4600\ntext\nmore\n")
+        as_ann = box.commands.run("id -gn; echo more >>/home/ann/note && stat -c %U:%G /home/ann/note")
+        self.assertEqual(as_ann.stdout, "staff2\nann:staff2\n")
+
+
 class Tenants(Case):
     def test_a_tenant_reaches_only_its_own_sandboxes(self):
         other_tenant = {"api_key": os.environ["OTHER_KEY"]}

@@ -1,5 +1,6 @@
 """Webhooks for Boss's own operations, and fast-sandbox's kinds. Needs a node."""
 
+import tempfile
 import threading
 import unittest
 from pathlib import Path
@@ -89,6 +90,23 @@ class Webhooks(Case):
         self.assertIn("missing", self.cli("bossctl", f"run --rm --stop-timeout 0 {IMAGE} missing", fails=True))
         pod = self.cli("bossctl", f"run -d --stop-timeout 0 -e WHO=main {IMAGE} sleep 600")
         self.assertEqual(self.cli("bossctl", f"exec {pod} -- printenv WHO"), "main")
+
+    def test_a_build_step_runs_beside_an_injected_container(self) -> None:
+        sidecar = pod_spec()["containers"][0] | {"name": "proxy"}
+        self.install("mutating", self.webhook(lambda _: add("/spec/containers/0", sidecar), "pods", "CREATE"))
+        context = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+        def build(command: str, fails: bool = False) -> str:
+            (context / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN --mount=target=/context {command}")
+            return self.cli("bossctl", f"build --network none -t app {context}", fails)
+
+        build("ls /context >/built")
+        self.assertEqual(self.cli("bossctl", "run --rm --stop-timeout 0 app cat /built"), "Dockerfile")
+        self.assertRegex(build("echo $((6 * 7))nd; exit 3", fails=True), "(?s)42nd.*exited with code 3")
+        sidecar["image"] = "localhost/missing"
+        self.assertIn("proxy that a webhook has added cannot start", build("true", fails=True))
+        sidecar["volumeMounts"] = [{"name": "build-mount-0", "mountPath": "/shared"}]
+        self.assertIn("a webhook has added a container", build("true", fails=True))
 
     def test_claims_forks_resets_and_commands_are_reviewed(self) -> None:
         value = ["first"]

@@ -170,7 +170,7 @@ fn base_images(request: &BuildRequest) -> Result<Vec<Reference>, boss_dockerfile
         build_args: request.spec.build_args.clone(),
         target: request.spec.target.clone(),
         secrets: request.secrets.keys().cloned().collect(),
-        architecture: String::new(),
+        ..Options::default()
     };
     Ok(match Dockerfile::parse(&request.spec.dockerfile)?.plan(&options, &BTreeMap::new())? {
         Planned::NeedsImages(images) => {

@@ -84,7 +84,7 @@ struct Client {
     input: Option<Input>,
     keys: DetachKeys,
     sizes: Sizes,
-    /// The offset of the next output, once the client has been attached.
+    /// The offset of the next output, once it is known.
     offset: Option<u64>,
 }
 
@@ -97,6 +97,7 @@ impl Client {
         output: &Output,
     ) -> Result<(), sandbox::Error> {
         let mut options = Box::pin(await_run(sandbox, container)).await?;
+        self.offset = options.after;
         let mut failures = 0;
         loop {
             let mut is_detached = false;

@@ -14,7 +14,7 @@ use axum::{
 use boss_client::sandbox::{
     Command, CommandEvent, CommandHandle, CommandOptions, CommandStream, Terminal,
 };
-use boss_proto::v1;
+use boss_proto::{annotations::AWAITS_ATTACH, v1};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -214,9 +214,11 @@ impl Instance {
             terminal: config.tty.then(|| Terminal { size, ..Default::default() }),
             background: start.detach,
         };
+        let awaited = (!start.detach).then(|| (AWAITS_ATTACH.to_owned(), "true".to_owned()));
         let options = CommandOptions {
             id: ids::short(&self.id).to_owned(),
             stdin: config.attach_stdin && !start.detach,
+            labels: awaited.into_iter().collect(),
             ..Default::default()
         };
         self.report(engine, "exec_start");

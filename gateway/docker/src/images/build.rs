@@ -1,12 +1,15 @@
 //! The API of Docker's classic builder, on Boss's build engine.
 
-mod options;
+pub(super) mod options;
 mod output;
 
 use std::collections::BTreeMap;
 
 use axum::{body::Body, extract::State, response::Response};
-use boss_client::CollectionOptions;
+use boss_client::{
+    CollectionOptions,
+    build::{BuildRequest, ContextUpload},
+};
 use boss_dockerfile::{Dockerfile, Options, Patterns, Planned};
 use boss_proto::{image::Reference, quantity::Bytes, v1};
 use futures_util::{FutureExt, StreamExt};
@@ -26,7 +29,7 @@ use crate::{
     response,
 };
 
-const IGNORE_FILE: &str = ".dockerignore";
+pub(super) const IGNORE_FILE: &str = ".dockerignore";
 
 pub(super) async fn build(
     State(engine): State<Engine>,
@@ -45,28 +48,26 @@ pub(super) async fn build(
     };
     let path = upload::clean(params.get("dockerfile").unwrap_or("Dockerfile"))
         .ok_or_else(|| Error::invalid("dockerfile: must be within the build context"))?;
-    // Builds of one repository go to the node that has its files and its cache.
-    let key = params.get("t").and_then(|tag| names::parse(tag).ok());
-    let key = key.as_ref().map_or("", Reference::repository);
-    let upload = upload::start(&engine, key, params.get("platform"))?;
+    let upload = start_upload(&engine, &params)?;
     let is_document =
         |file: &str, _: &[u8]| file.eq_ignore_ascii_case(&path) || file == IGNORE_FILE;
     let mut archive = Archive::receive(upload, body, &is_document).boxed().await?;
     request.spec.dockerfile = take_dockerfile(&mut archive, &path)?;
-    request.docker_config = registry::build_credentials(&headers, &base_images(&request.spec)?)?;
-    let entries = std::mem::take(&mut archive.entries).into_values().collect();
-    request.spec.context = Some(archive.upload.finish(entries).boxed().await?);
+    request.docker_config = registry::build_credentials(&headers, &base_images(&request)?)?;
+    request.spec.context = Some(archive.into_context().await?);
     let tags = request.spec.tags.iter().map(|tag| names::parse(tag)).collect::<Result<_>>()?;
     let build = BuildGuard::start(&engine, request).boxed().await?;
     Ok(output::follow(build, tags, params.flag("q")))
 }
 
+/// Builds of one repository go to the node that has its files and its cache.
+pub(super) fn start_upload(engine: &Engine, params: &Params) -> Result<ContextUpload> {
+    let tag = params.get("t").and_then(|tag| names::parse(tag).ok());
+    upload::start(engine, tag.as_ref().map_or("", Reference::repository), params.get("platform"))
+}
+
 /// Reads the Dockerfile. Clients send it and `.dockerignore` even if the context excludes them.
-fn take_dockerfile(archive: &mut Archive, path: &str) -> Result<String> {
-    let text = |path: &str| {
-        let bytes = boss_base::text::normalize(archive.read(path)?.to_vec());
-        Some(String::from_utf8_lossy(&bytes).into_owned())
-    };
+pub(super) fn take_dockerfile(archive: &mut Archive, path: &str) -> Result<String> {
     let path = if path == "Dockerfile"
         && archive.file(path).is_none()
         && archive.file("dockerfile").is_some()
@@ -75,25 +76,30 @@ fn take_dockerfile(archive: &mut Archive, path: &str) -> Result<String> {
     } else {
         path
     };
-    let dockerfile = text(path).ok_or_else(|| match archive.file(path) {
+    let dockerfile = archive.text(path).ok_or_else(|| match archive.file(path) {
         Some(_) => Error::invalid(format!("{path} is too large: move scripts into files")),
         None => Error::invalid(format!("Cannot locate specified Dockerfile: {path}")),
     })?;
-    let ignored = Patterns::from_dockerignore(&text(IGNORE_FILE).unwrap_or_default());
+    let ignored = Patterns::from_dockerignore(&archive.text(IGNORE_FILE).unwrap_or_default());
     for file in [path, IGNORE_FILE].into_iter().filter(|file| ignored.matches(file)) {
         archive.entries.remove(file);
     }
     Ok(dockerfile)
 }
 
-fn base_images(spec: &v1::BuildSpec) -> Result<Vec<Reference>> {
-    let options = Options {
-        build_args: spec.build_args.clone(),
-        target: spec.target.clone(),
+pub(super) fn plan_options(request: &BuildRequest) -> Options {
+    Options {
+        build_args: request.spec.build_args.clone(),
+        target: request.spec.target.clone(),
+        secrets: request.secrets.keys().cloned().collect(),
+        named_contexts: request.spec.named_contexts.clone(),
         ..Default::default()
-    };
-    let planned = Dockerfile::parse(&spec.dockerfile)
-        .and_then(|dockerfile| dockerfile.plan(&options, &BTreeMap::new()))
+    }
+}
+
+pub(super) fn base_images(request: &BuildRequest) -> Result<Vec<Reference>> {
+    let planned = Dockerfile::parse(&request.spec.dockerfile)
+        .and_then(|dockerfile| dockerfile.plan(&plan_options(request), &BTreeMap::new()))
         .map_err(|error| Error::invalid(format!("dockerfile parse error: {error}")))?;
     Ok(match planned {
         Planned::NeedsImages(images) => {

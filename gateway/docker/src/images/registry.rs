@@ -143,7 +143,7 @@ pub(super) fn build_credentials(headers: &HeaderMap, images: &[Reference]) -> Re
     logins_for(decode(headers, "X-Registry-Config")?, images)
 }
 
-fn logins_for(mut sent: Map<String, Value>, images: &[Reference]) -> Result<Bytes> {
+pub(super) fn logins_for(mut sent: Map<String, Value>, images: &[Reference]) -> Result<Bytes> {
     // Credential helpers capitalize the field names.
     for login in sent.values_mut().filter_map(Value::as_object_mut) {
         *login = login.iter().map(|(key, value)| (key.to_lowercase(), value.clone())).collect();

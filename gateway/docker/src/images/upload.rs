@@ -24,25 +24,25 @@ use crate::{
 };
 
 /// Smaller files are uploaded in batches, and only if the node lacks them.
-const CHUNK_BYTES: u64 = 1 << 20;
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 const BATCH_BYTES: usize = 8 << 20;
 const BATCH_FILES: usize = 2_000;
 /// The memory for small files that the caller may read. Its documents get as much again.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 const ENTRIES_MAX: usize = 1_000_000;
-const QUEUED_MAX: usize = 8;
+pub(super) const QUEUED_MAX: usize = 8;
 const LINKS_MAX: usize = 8;
 const BLOCK_BYTES: usize = 512;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-enum Content {
+pub(super) enum Content {
     None,
     HardLink(String),
     Small(Bytes),
     Large(mpsc::Receiver<Bytes>),
 }
 
-type Sender = mpsc::Sender<(v1::ContextEntry, Content)>;
+pub(super) type Sender = mpsc::Sender<(v1::ContextEntry, Content)>;
 
 /// An archive whose files are on a node.
 pub(super) struct Archive {
@@ -71,8 +71,24 @@ impl Archive {
     ) -> Result<Self> {
         let chunks = body.into_data_stream().map_err(io::Error::other);
         let source = SyncIoBridge::new(StreamReader::new(chunks));
-        let (sender, mut entries) = mpsc::channel(QUEUED_MAX);
+        let (sender, entries) = mpsc::channel(QUEUED_MAX);
         let reader = tokio::task::spawn_blocking(move || read_body(source, sender));
+        let archive = Self::collect(upload, entries, is_document).await?;
+        reader.await.map_err(Error::internal)?.map_err(|error| {
+            let problem = error.to_string().escape_debug().to_string();
+            Error::invalid(format!(
+                "invalid archive ({problem:.100}): send a tar file, plain or gzipped"
+            ))
+        })?;
+        Ok(archive)
+    }
+
+    /// Uploads entries until their sender is dropped.
+    pub(super) async fn collect(
+        upload: ContextUpload,
+        mut entries: mpsc::Receiver<(v1::ContextEntry, Content)>,
+        is_document: &(dyn Fn(&str, &[u8]) -> bool + Sync),
+    ) -> Result<Self> {
         let mut archive = Self {
             upload,
             entries: BTreeMap::new(),
@@ -87,12 +103,6 @@ impl Archive {
             }
             archive.add(entry, content).boxed().await?;
         }
-        reader.await.map_err(Error::internal)?.map_err(|error| {
-            let problem = error.to_string().escape_debug().to_string();
-            Error::invalid(format!(
-                "invalid archive ({problem:.100}): send a tar file, plain or gzipped"
-            ))
-        })?;
         archive.flush().await?;
         Ok(archive)
     }
@@ -113,6 +123,18 @@ impl Archive {
     /// Returns the content of a small file.
     pub(super) fn read(&self, path: &str) -> Option<&Bytes> {
         self.kept.get(&self.file(path)?.path)
+    }
+
+    /// Returns the content of a small file as UTF-8.
+    pub(super) fn text(&self, path: &str) -> Option<String> {
+        let bytes = boss_base::text::normalize(self.read(path)?.to_vec());
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Completes a build context with all entries.
+    pub(super) async fn into_context(mut self) -> Result<v1::BuildContext> {
+        let entries = self.entries.into_values().collect();
+        Ok(self.upload.finish(entries).boxed().await?)
     }
 
     fn keep(&mut self, path: &str, bytes: &Bytes, is_document: bool) {

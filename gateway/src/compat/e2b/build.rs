@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use boss_client::{
-    Error as ApiError, Sandbox,
+    Error as ApiError, Sandbox, WriteOptions,
     build::{Build, BuildRequest, ContextUpload},
     sandbox::Error,
 };
-use boss_proto::{builds::STEP_CONTAINER, image::Reference, v1};
+use boss_proto::{builds::STEP_CONTAINER, image::Reference, object::Resource, v1};
 use futures_util::{StreamExt, TryStreamExt};
 use http::StatusCode;
 use serde::Deserialize;
@@ -231,7 +231,11 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
         image.parse::<Reference>().map_err(|problem| format!("fromImage: {problem}"))?;
     let Template { cpus, memory_mib, .. } = published.template;
     published.template = Template { cpus, memory_mib, ..base };
-    let dockerfile = plan.dockerfile(&image, &mut published.template)?;
+    let mut dockerfile = plan.dockerfile(&image, &mut published.template)?;
+    let mut step_template = step_template(call, &image, &published.template);
+    if Box::pin(allow_all_ids(call, &image, &mut step_template)).await {
+        dockerfile += &steps::renumber_owners();
+    }
     let docker_config = plan.docker_config(reference.registry())?.into();
     let context = if plan.uploads().is_empty() {
         None
@@ -246,7 +250,7 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
         tag_annotations: tags::annotations(&published),
         build_args: [(NEWLINE_ARG.to_owned(), "\n".to_owned())].into(),
         no_cache: plan.skips_cache(),
-        template: Some(step_template(call, &image, &published.template)),
+        template: Some(step_template),
         ..Default::default()
     };
     let request = BuildRequest {
@@ -265,7 +269,7 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
     }
 }
 
-/// Steps run with the isolation and the limits of the template's sandboxes.
+/// Steps run with the class, the network rules and the limits of the template's sandboxes.
 fn step_template(call: &RestRequest, image: &str, template: &Template) -> v1::PodTemplateSpec {
     let pod = create::build_pod(call, STEP_CONTAINER, image, template, vec!["internet".to_owned()]);
     let v1::PodSpec { sandbox_class, host_users, network, mut containers, .. } =
@@ -277,4 +281,26 @@ fn step_template(call: &RestRequest, image: &str, template: &Template) -> v1::Po
     let annotations = pod.metadata.unwrap_or_default().annotations;
     let metadata = v1::ObjectMeta { annotations, ..Default::default() };
     v1::PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+}
+
+/// Lets steps run without a user namespace, as those of other builds do, unless admission requires
+/// one. It has only 65,536 IDs, and archives often have higher ones. Returns whether it was removed.
+async fn allow_all_ids(
+    call: &RestRequest,
+    image: &str,
+    template: &mut v1::PodTemplateSpec,
+) -> bool {
+    let Some(spec) = template.spec.as_mut().filter(|spec| spec.host_users == Some(false)) else {
+        return false;
+    };
+    let name = format!("{BUILDER_PREFIX}{}", new_build_id(call));
+    let mut pod = create::build_pod(call, &name, image, &Template::default(), Vec::new());
+    let options = WriteOptions { dry_run: true, ..WriteOptions::default() };
+    let client = &call.caller.client;
+    let original = pod.clone();
+    pod.spec.get_or_insert_default().host_users = None;
+    // The second request tells this refusal from others, such as a full quota.
+    let is_required = Box::pin(client.create_with(pod.into_object(), &options)).await.is_err()
+        && Box::pin(client.create_with(original.into_object(), &options)).await.is_ok();
+    spec.host_users.take_if(|_| !is_required).is_some()
 }

@@ -137,9 +137,7 @@ impl<'a> EventLoop<'a> {
                 self.drain(&mut buffer);
                 self.log.finish(time::unix_micros());
                 self.server.notify_log_followers();
-                if self.plan.spec.attachment.is_awaited {
-                    self.processes.save_final_output(dir);
-                }
+                self.processes.save_final_output(dir, self.plan);
                 return Ok((self.exit(), self.processes));
             }
             self.meter.poll(time::boottime(), time::unix_micros());

@@ -30,7 +30,7 @@ pub(super) use self::{
     history::inherit,
     saved::{RestoredProcess, SavedProcess},
 };
-use self::{history::History, process::Process};
+use self::{clients::AWAITED_TIMEOUT, history::History, process::Process};
 use super::{child_stdio::ParentStdio, control::Server, programs::Programs, time};
 use crate::{
     attach::{AttachFrame, AttachInfo},
@@ -40,9 +40,11 @@ use crate::{
     process::{Query, Spec, TerminalSize},
 };
 
-/// How long to hold the main process's output for a client that is expected to attach right after
-/// the start.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a main process that was started in the background waits for a lost client. It is short,
+/// because clients such as kubectl leave without notice.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the main process's output is kept for a lost client. `bossctl` retries for as long.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long to wait for clients to read more output after the sandbox has exited.
 const DRAIN_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 /// The number of exit records that are kept of processes without a stored record.
@@ -65,7 +67,8 @@ pub(super) struct Processes {
     pins: Vec<(u64, String)>,
     request_ids: VecDeque<u64>,
     last_generated_id: u64,
-    was_main_attached: bool,
+    /// The time until which a client may resume the output of the main process.
+    resumable_until: Duration,
 }
 
 /// The parts of the monitor that the table needs.
@@ -104,7 +107,9 @@ impl Processes {
             main.stdio.emulate_screen();
         }
         main.clients.expected_starter =
-            attachment.is_awaited.then(|| (0, time::boottime() + ATTACH_TIMEOUT));
+            attachment.is_awaited.then(|| (0, time::boottime() + AWAITED_TIMEOUT));
+        main.clients.reconnect_timeout =
+            Some(if attachment.is_awaited { AWAITED_TIMEOUT } else { BACKGROUND_TIMEOUT });
         Self { table: vec![main], dir: dir.join(DIRECTORY), ..Self::default() }
     }
 
@@ -210,6 +215,10 @@ impl Processes {
         has_sandbox_exited: bool,
     ) {
         let now = time::boottime();
+        if self.table[MAIN].clients.starter_offset().is_some() {
+            self.resumable_until = now + RESUME_TIMEOUT;
+        }
+        self.table[MAIN].stdio.output.is_resumable = now < self.resumable_until;
         for process in &mut self.table {
             if process.clients.receive(&mut process.stdio, buffer, server, now) {
                 process.abandon(programs);
@@ -261,11 +270,14 @@ impl Processes {
         }
     }
 
-    /// Saves the recent output of the main process, for an expected client that attaches too late.
-    pub(super) fn save_final_output(&self, dir: &Path) {
+    /// Saves the recent output of the main process, for a client that attaches or reconnects too late.
+    pub(super) fn save_final_output(&self, dir: &Path, plan: &Plan) {
         let stdio = &self.table[MAIN].stdio;
+        if !plan.spec.attachment.is_awaited && !stdio.output.is_resumable {
+            return;
+        }
         let info = AttachInfo {
-            offset: stdio.output.start(),
+            offset: stdio.output.oldest(),
             terminal: stdio.ends.terminal.is_some(),
             input: stdio.is_input_open(),
             screen: Vec::new(),

@@ -9,17 +9,22 @@ use std::{
 };
 
 use boss_dockerfile::{Access, Mount, Operation, Run, Source};
-use boss_proto::{builds::STEP_ANNOTATION, intent::Reason, v1};
+use boss_proto::{
+    builds::{LONG_COMMAND, STEP_ANNOTATION, STEP_CONTAINER},
+    intent::Reason,
+    v1,
+};
 use boss_sandbox::{
     Spec, Values, Workload,
     container::{self, Container},
+    variables::escape,
 };
 
 use super::{Builds, Error, Masker, downloader};
 use crate::runtime;
 
 impl Builds {
-    /// Completes the spec if the pod is a build step.
+    /// Completes the spec if the container is a build step.
     pub(in crate::agent) async fn prepare(
         &self,
         pod: &v1::Pod,
@@ -27,7 +32,7 @@ impl Builds {
         values: &Values,
     ) -> Result<(), runtime::Error> {
         let step = pod.metadata.as_ref().and_then(|meta| meta.annotations.get(STEP_ANNOTATION));
-        let Some(step) = step else { return Ok(()) };
+        let Some(step) = step.filter(|_| spec.container == STEP_CONTAINER) else { return Ok(()) };
         let prepared = Box::pin(self.prepare_step(step, spec, values)).await;
         prepared.map_err(|error| runtime::Error::sandbox(Reason::InvalidSpec, error.to_string()))
     }
@@ -44,6 +49,10 @@ impl Builds {
         let operation: Operation = serde_json::from_str(step)?;
         match (&operation, &mut spec.workload) {
             (Operation::Run(run), Workload::Container(container)) => {
+                if let (LONG_COMMAND, [program, args @ ..]) = (&*spec.program, &run.args[..]) {
+                    spec.program = escape(program);
+                    spec.args = args.iter().map(|arg| escape(arg)).collect();
+                }
                 for mount in &run.mounts {
                     Box::pin(self.fill(&spec.namespace, mount, container)).await?;
                 }

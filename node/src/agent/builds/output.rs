@@ -37,7 +37,10 @@ impl Builds {
         let mut polls_without_pod = 0;
         while !saved.exists() {
             let dir = self.sandbox(pod_uid).and_then(|sandbox| sandbox.dir());
-            polls_without_pod += u32::from(dir.is_none());
+            // A step starts after its sidecars.
+            let pod = self.index.follow(&Uid::from(pod_uid));
+            let is_active = pod.is_some_and(|pod| !pod.borrow().is_finished);
+            polls_without_pod += u32::from(dir.is_none() && !is_active);
             if polls_without_pod > POLLS_WITHOUT_POD_MAX {
                 return Ok(());
             }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use boss_dockerfile::{ImageConfig as OciConfig, Operation, Source};
 use boss_proto::{
+    builds::STEP_CONTAINER,
     ids::Uid,
     snapshots::{self, LAYERS_MAX},
     v1::{self, step_call::Action},
@@ -84,16 +85,31 @@ impl Builds {
             Box::pin(self.capture(call, &sandbox, exported)).await?
         } else {
             let mut step = Box::pin(self.gather(namespace, namespace_uid, call, operation)).await?;
-            step.downloads = downloads(&sandbox, exported);
+            step.downloads = self.downloads(&sandbox, exported);
             Box::pin(self.images.build_step(step)).await?
         };
         self.remove_export(namespace, &sandbox).await;
         Ok(content)
     }
 
-    /// The sandbox of a step's pod.
+    /// The sandbox that runs the step in its pod.
     pub(super) fn sandbox(&self, pod_uid: &str) -> Option<Sandbox> {
-        self.index.follow(&Uid::from(pod_uid))?.borrow().attempts.last().cloned()
+        self.index
+            .follow(&Uid::from(pod_uid))?
+            .borrow()
+            .executions(STEP_CONTAINER)
+            .next_back()
+            .cloned()
+    }
+
+    /// The writable layer of a downloader that has succeeded. No process can change it any more, not
+    /// even a sidecar that was passed one of its directories.
+    fn downloads(&self, sandbox: &Sandbox, exported: Option<PathBuf>) -> Option<PathBuf> {
+        let exit = |sandbox: &Sandbox| sandbox.runtime.inspect(&sandbox.id).ok()?.exit;
+        exit(sandbox).filter(|exit| exit.is_success())?;
+        let containers = self.index.follow(&sandbox.id.pod_uid())?.borrow().attempts.clone();
+        containers.iter().try_for_each(|container| exit(container).map(drop))?;
+        exported.or_else(|| Some(sandbox.dir()?.join(FILES).join(UPPER)))
     }
 
     /// Fetches a snapshot for a user with these credentials.
@@ -254,12 +270,6 @@ impl Builds {
         let mounts = container.mounts.iter().map(|mount| mount.target.clone());
         Some((image, mounts.chain(SYSTEM_MOUNTS.map(PathBuf::from)).collect()))
     }
-}
-
-/// The writable layer of a downloader that has succeeded. No process can change it any more.
-fn downloads(sandbox: &Sandbox, exported: Option<PathBuf>) -> Option<PathBuf> {
-    sandbox.runtime.inspect(&sandbox.id).ok()?.exit.filter(|exit| exit.is_success())?;
-    exported.or_else(|| Some(sandbox.dir()?.join(FILES).join(UPPER)))
 }
 
 fn require_layers(image: ImageGuard) -> Result<ImageGuard, Error> {

@@ -15,10 +15,10 @@ use boss_proto::credentials::host_matches;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join};
 use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
     header::{
-        ALT_SVC, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, FORWARDED, HOST,
-        TRANSFER_ENCODING, UPGRADE,
+        ALT_SVC, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, TRANSFER_ENCODING,
+        UPGRADE,
     },
     request::Parts,
     uri::{Authority, Scheme},
@@ -26,6 +26,7 @@ use http::{
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
     body::{Body as _, Incoming},
+    ext::ReasonPhrase,
     server::conn::{http1, http2},
     service::service_fn,
     upgrade::{self, OnUpgrade},
@@ -103,13 +104,13 @@ pub(super) async fn serve(
     if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // The pod is one hop away, so a larger window would only fill buffers.
-        builder.initial_stream_window_size(BUFFER_BYTES);
+        builder.initial_stream_window_size(BUFFER_BYTES).auto_date_header(false);
         builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(BUFFER_BYTES);
         builder.max_send_buf_size(BUFFER_BYTES as usize).serve_connection(stream, service).await
     } else {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(BUFFER_BYTES as usize).max_headers(HEADERS_MAX);
-        builder.preserve_header_case(true);
+        builder.preserve_header_case(true).auto_date_header(false);
         builder.serve_connection(stream, service).with_upgrades().await
     }
 }
@@ -168,9 +169,9 @@ impl Forwarder {
         let expectation = head.headers.get(EXPECT).filter(|_| head.version == Version::HTTP_11);
         let expects_continue =
             expectation.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        clean_headers(&mut head, is_websocket);
         // The client uses HTTP/2 if the host offers it.
         head.version = Version::HTTP_11;
-        clean_headers(&mut head.headers, is_websocket);
         let redactions = inject::apply(&config.rules, &self.host, destination.port(), &mut head)?;
 
         let mut request = Request::from_parts(head, body);
@@ -188,7 +189,10 @@ impl Forwarder {
         }
         redactions.apply(response.headers_mut());
         // The reason phrase could echo a value too.
-        response.extensions_mut().remove::<hyper::ext::ReasonPhrase>();
+        let reason = response.extensions().get::<ReasonPhrase>();
+        if reason.is_some_and(|reason| redactions.is_revealed_by(reason.as_bytes())) {
+            response.extensions_mut().remove::<ReasonPhrase>();
+        }
         // HTTP/3 would not pass the proxy.
         response.headers_mut().remove(ALT_SVC);
         let version = response.version();
@@ -230,23 +234,41 @@ fn target(head: &Parts, host: &str, port: u16) -> Result<Uri, Refusal> {
     uri.build().map_err(|_| Refusal::forbidden("the request target is invalid"))
 }
 
-/// Removes the headers that could change how the host frames or routes the request.
-fn clean_headers(headers: &mut HeaderMap, is_websocket: bool) {
-    for name in [HOST, CONNECTION, UPGRADE, FORWARDED] {
-        headers.remove(name);
+/// Removes what could change how the host frames or routes the request. The other headers keep
+/// their order, which `HeaderMap::remove` would change.
+fn clean_headers(head: &mut Parts, is_websocket: bool) {
+    let is_http2 = head.version == Version::HTTP_2;
+    let host = head.uri.host().unwrap_or_default();
+    let with_port = format!("{host}:{}", head.uri.port_u16().unwrap_or(443));
+    let authority = head.uri.authority().map_or("", Authority::as_str);
+    let sent = std::mem::take(&mut head.headers);
+    let headers = &mut head.headers;
+    for (name, value) in &sent {
+        let is = |text: &str| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
+        let is_kept = match name.as_str() {
+            // Without it, the client adds the canonical form.
+            "host" => !is_http2 && !headers.contains_key(HOST) && (is(authority) || is(&with_port)),
+            "connection" => is_websocket || is("close") || is("keep-alive"),
+            "upgrade" => is_websocket,
+            "content-length" => !sent.contains_key(TRANSFER_ENCODING),
+            "forwarded" | "x-forwarded-host" => false,
+            _ => true,
+        };
+        if is_kept {
+            headers.append(name, value.clone());
+        }
     }
-    headers.remove("x-forwarded-host");
     if is_websocket {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
     }
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-        headers.remove(CONTENT_LENGTH);
     }
     // HTTP/2 may split this header, and HTTP/1.1 may not.
     let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if cookies.len() > 1
+    if is_http2
+        && cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
         headers.insert(COOKIE, joined);

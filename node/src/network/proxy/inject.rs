@@ -49,6 +49,11 @@ impl Refusal {
 pub(super) struct Redactions(Vec<(String, String)>);
 
 impl Redactions {
+    pub(super) fn is_revealed_by(&self, text: &[u8]) -> bool {
+        let text = String::from_utf8_lossy(text);
+        self.0.iter().any(|(secret, _)| text.contains(secret.as_str()))
+    }
+
     pub(super) fn apply(&self, headers: &mut HeaderMap) {
         for (secret, public) in self.0.iter().filter(|pair| pair.0.len() >= REDACTED_BYTES_MIN) {
             for (name, value) in headers.iter_mut() {

@@ -3,15 +3,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use boss_dockerfile::{Mount, Operation, Source};
+use boss_dockerfile::{Copy, Mount, Operation, Source};
 use boss_proto::{
     builds::{CACHE_ENTRY_PREFIX, SECRETS_VOLUME},
     key::Key,
     kind::Kind,
     lifetime, snapshots,
-    v1::{self, BuildCacheEntrySpec, snapshot_call::Body},
+    v1::{self, BuildCacheEntrySpec, build_call, snapshot_call::Body},
 };
 use boss_raft::state::{Digest, Record};
+use futures_util::FutureExt;
 
 use super::{
     builder::Builder,
@@ -22,13 +23,16 @@ use super::{
 };
 use crate::{builds::entry_spec, controllers::leader::Write};
 
+/// The number of checksums that the leader remembers.
+const CHECKSUMS_MAX: usize = 10_000;
+
 /// A file system that steps read. The default is the empty one.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Snapshot {
     /// The name by which nodes fetch it.
     pub(super) image: String,
     pub(super) uid: String,
-    /// Identifies its layers in cache keys.
+    /// Identifies its layers, or the files that a step reads of them, in cache keys.
     pub(super) digest: String,
     pub(super) layer_count: usize,
     /// For a cache entry, its node and the build that created it.
@@ -108,6 +112,33 @@ impl Step<'_> {
 }
 
 impl Builder {
+    /// Identifies an input by the files that `copy` reads of it. If its node cannot hash them, the
+    /// layers identify it: the agent may be older, and the step itself reports missing files.
+    pub(super) async fn with_checksum(&self, input: Snapshot, copy: Copy) -> Snapshot {
+        if input.node.is_empty() {
+            return input;
+        }
+        // A node may look up the name of a cache entry only for a running step, so send the uid.
+        let from = Source::Image(input.uid.clone());
+        let operation = to_json(&Operation::Copy(Copy { from, ..copy }));
+        let key = Digest::of(&[operation.as_bytes()]).to_string();
+        let known = self.engine.checksums().get(&key).cloned();
+        if let Some(digest) = known {
+            return Snapshot { digest, ..input };
+        }
+        let call = v1::ChecksumCall { operations: vec![operation], ..Default::default() };
+        let call = build_call::Body::Checksum(call);
+        let answer = self.engine.call(&input.node, &self.key.namespace, call).boxed();
+        let answer = self.with_timeout(answer).await;
+        let Some(digest) = answer.unwrap_or_default().digests.pop() else { return input };
+        let mut checksums = self.engine.checksums();
+        if checksums.len() == CHECKSUMS_MAX {
+            checksums.clear();
+        }
+        checksums.insert(key, digest.clone());
+        Snapshot { digest, ..input }
+    }
+
     /// Protects an entry from eviction while this build runs.
     pub(super) fn lease(&self, entry: &Record) {
         let uid = entry.metadata().uid.clone();

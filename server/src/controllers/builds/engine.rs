@@ -34,13 +34,21 @@ pub(super) struct Engine {
     step_locks: Mutex<HashMap<Key, Weak<tokio::sync::Mutex<()>>>>,
     /// The uids of the cache entries that each running build has used, by the build's uid.
     leases: Mutex<HashMap<String, HashSet<String>>>,
+    /// The checksums of files in snapshots, so that a cached build reads none again.
+    checksums: Mutex<HashMap<String, String>>,
 }
 
 impl Engine {
     pub(super) fn new(context: ControllerContext) -> Self {
         let admission = Admission::new(CONTROLLER, context.sealer.clone(), context.clock.clone())
             .with_webhooks(context.webhooks.clone());
-        Self { context, admission, step_locks: Mutex::default(), leases: Mutex::default() }
+        Self {
+            context,
+            admission,
+            step_locks: Mutex::default(),
+            leases: Mutex::default(),
+            checksums: Mutex::default(),
+        }
     }
 
     pub(super) fn view(&self) -> View {
@@ -57,6 +65,10 @@ impl Engine {
 
     pub(super) fn leases(&self) -> MutexGuard<'_, HashMap<String, HashSet<String>>> {
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn checksums(&self) -> MutexGuard<'_, HashMap<String, String>> {
+        self.checksums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the lock that lets one build at a time produce an object.

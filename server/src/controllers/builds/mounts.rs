@@ -2,7 +2,7 @@
 //! scripts, and replaces those of caches.
 
 use boss_dockerfile::{Mount, Operation};
-use boss_proto::v1;
+use boss_proto::{builds::MOUNT_VOLUME_PREFIX, v1};
 
 /// The file in a secret's volume.
 const SECRET_FILE: &str = "secret";
@@ -21,7 +21,7 @@ pub(super) fn add(spec: &mut v1::PodSpec, operation: &Operation, secret_name: &s
             container.env.push(secret_variable(name, secret_name, id));
         }
         let Some((volume, target, read_only)) = volume(mount, secret_name) else { continue };
-        let name = format!("build-mount-{index}");
+        let name = format!("{MOUNT_VOLUME_PREFIX}{index}");
         container.volume_mounts.push(v1::VolumeMount {
             name: name.clone(),
             mount_path: target.clone(),

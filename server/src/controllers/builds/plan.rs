@@ -82,6 +82,7 @@ impl Builder {
             build_args: self.spec.build_args.clone(),
             target: self.spec.target.clone(),
             secrets: self.secrets.ids.clone(),
+            named_contexts: self.spec.named_contexts.clone(),
             architecture: plan.architecture.clone(),
         }
     }

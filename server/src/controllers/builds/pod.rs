@@ -5,16 +5,18 @@ use std::time::Duration;
 use boss_base::backoff::Backoff;
 use boss_dockerfile::{Mount, Operation, Run};
 use boss_proto::{
-    builds::{BUILD_LABEL, INPUT_UNAVAILABLE, SECRETS_VOLUME, STEP_ANNOTATION},
+    builds::{BUILD_LABEL, INPUT_UNAVAILABLE, LONG_COMMAND, SECRETS_VOLUME, STEP_ANNOTATION},
     intent::PodPhase,
     key::Key,
     kind::Kind,
     lifetime::InfrastructureFailure,
+    limits::OBJECT_BYTES_MAX,
     start_failure::{self, StartFailureKind},
     v1,
 };
 use boss_raft::state::{Outcome, Record, Rejection, View};
 use futures_util::FutureExt;
+use prost::Message;
 
 use super::{
     failure::Failure,
@@ -26,6 +28,16 @@ use crate::{builds::step_pod_key, derived_pod::prefer_node};
 
 const SIGTERM_EXIT_CODE: i32 = 128 + 15;
 const SIGKILL_EXIT_CODE: i32 = 137;
+/// The waiting reasons of a sidecar that fail its step.
+const SIDECAR_FAILURES: [&str; 5] = [
+    "CrashLoopBackOff",
+    "CreateContainerConfigError",
+    "ErrImageNeverPull",
+    "ImagePullBackOff",
+    "InvalidImageName",
+];
+/// Leaves room in a pod for its volumes, its sidecars and its status.
+const CONTAINER_BYTES_MAX: usize = OBJECT_BYTES_MAX - (24 << 10);
 
 impl Step<'_> {
     /// Waits until the pod has exited or timed out, and records its node, uid and failure in `spec`.
@@ -203,6 +215,9 @@ fn set_command(container: &mut v1::Container, run: &Run) {
             value_from: None,
         });
     }
+    if container.encoded_len() > CONTAINER_BYTES_MAX {
+        container.command = vec![LONG_COMMAND.to_owned()];
+    }
     if !run.user.is_empty() {
         let context = container.security_context.get_or_insert_default();
         (context.run_as_user, context.run_as_group) = (None, None);
@@ -246,9 +261,23 @@ fn exit_of(pod: &v1::Pod) -> Option<Result<(), Failure>> {
             }
             None => return Some(Err(Failure::interrupted(detail))),
         },
+        (_, PodPhase::Pending) => sidecar_failure(pod)?,
         _ => return None,
     };
     Some(Err(Failure::new("StepFailed", message)))
+}
+
+/// Describes an injected container that keeps the step from starting.
+fn sidecar_failure(pod: &v1::Pod) -> Option<String> {
+    pod.status.as_ref()?.init_container_statuses.iter().find_map(|container| {
+        let waiting = container.state.as_ref()?.waiting.as_ref()?;
+        SIDECAR_FAILURES.contains(&waiting.reason.as_str()).then(|| {
+            format!(
+                "the container {} that a webhook has added cannot start: {}",
+                container.name, waiting.message
+            )
+        })
+    })
 }
 
 fn status_message(pod: &v1::Pod) -> &str {

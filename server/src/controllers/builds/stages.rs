@@ -1,6 +1,6 @@
 //! Runs the stages of a build concurrently. A step waits only for the stages that it reads.
 
-use boss_dockerfile::{CopySource, Mount, Operation, Source, Stage};
+use boss_dockerfile::{Copy, CopySource, Mount, Operation, Source, Stage, has_wildcards};
 use boss_proto::{builds::StepPhase, v1::BuildStepStatus};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;
@@ -12,6 +12,9 @@ use super::{
     plan::{BaseImage, Plan},
     step::{Action, Step},
 };
+
+/// The size of a script that fits into a pod's annotation, however much JSON escapes it.
+const INLINE_SCRIPT_BYTES_MAX: usize = 32 << 10;
 
 struct Stages<'a> {
     builder: &'a Builder,
@@ -81,16 +84,23 @@ impl Stages<'_> {
         let mut inputs = Vec::new();
         match &mut operation {
             Operation::Copy(copy) if copy.from != Source::Context => {
-                inputs.push(self.source(index, &copy.from).await?);
-                copy.from = inputs[0].to_source();
+                let input = self.source(index, &copy.from).await?;
+                copy.from = input.to_source();
+                inputs.push(self.builder.with_checksum(input, copy.clone()).boxed().await);
             }
             Operation::Run(run) => {
                 for mount in &mut run.mounts {
-                    let copy = context_copy(mount).map(Action::Operation);
-                    let Mount::Bind { from, .. } = mount else { continue };
-                    let input = match copy {
+                    let copy = context_copy(mount).or_else(|| extract_long_script(mount));
+                    let Mount::Bind { from, source, .. } = mount else { continue };
+                    let input = match copy.map(Action::Operation) {
                         Some(copy) => self.step(index, Snapshot::default(), copy).resolve().await?,
-                        None => self.source(index, from).await?,
+                        // A mount takes its path literally, but a checksum would expand it.
+                        None if has_wildcards(source) => self.source(index, from).await?,
+                        None => {
+                            let input = self.source(index, from).await?;
+                            let copy = copy_in_place(input.to_source(), source);
+                            self.builder.with_checksum(input, copy).boxed().await
+                        }
                     };
                     *from = input.to_source();
                     inputs.push(input);
@@ -141,16 +151,39 @@ impl Stages<'_> {
 /// which any node can mount.
 pub(super) fn context_copy(mount: &Mount) -> Option<Operation> {
     let Mount::Bind { from: Source::Context, source, .. } = mount else { return None };
-    Some(Operation::Copy(boss_dockerfile::Copy {
-        from: Source::Context,
-        sources: vec![CopySource::Path { pattern: source.clone(), unpack: false }],
-        destination: source.clone(),
+    Some(Operation::Copy(copy_in_place(Source::Context, source)))
+}
+
+/// Replaces a long script by a bind mount, and returns the operation that creates its source.
+fn extract_long_script(mount: &mut Mount) -> Option<Operation> {
+    let Mount::Script { target, content } = mount else { return None };
+    if content.len() <= INLINE_SCRIPT_BYTES_MAX {
+        return None;
+    }
+    let source = "/script".to_owned();
+    let copy = Copy {
+        sources: vec![CopySource::Inline {
+            name: source.clone(),
+            content: std::mem::take(content),
+        }],
+        mode: "755".to_owned(),
+        ..copy_in_place(Source::Scratch, &source)
+    };
+    *mount = Mount::Bind { target: target.clone(), from: Source::Scratch, source, read_only: true };
+    Some(Operation::Copy(copy))
+}
+
+fn copy_in_place(from: Source, path: &str) -> Copy {
+    Copy {
+        from,
+        sources: vec![CopySource::Path { pattern: path.to_owned(), unpack: false }],
+        destination: path.to_owned(),
         owner: String::new(),
         mode: String::new(),
         link: false,
         parents: false,
         exclude: Vec::new(),
-    }))
+    }
 }
 
 fn pending_steps(stages: &[Stage]) -> Vec<BuildStepStatus> {

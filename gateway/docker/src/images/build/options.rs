@@ -30,9 +30,9 @@ const UNSET: [&str; 7] = ["0", "-1", "false", "False", "null", "[]", "default"];
 const CPU_PERIOD_DEFAULT: u64 = 100_000;
 
 /// Returns the request without its Dockerfile and context.
-pub(super) fn request(engine: &Engine, params: &Params) -> Result<Box<BuildRequest>> {
+pub(in crate::images) fn request(engine: &Engine, params: &Params) -> Result<Box<BuildRequest>> {
     if params.get("version") == Some("2") {
-        return Err(Error::unsupported("BuildKit", "set DOCKER_BUILDKIT=0"));
+        return Err(Error::unsupported("BuildKit without buildx", "set DOCKER_BUILDKIT=0"));
     }
     refuse(params, &["remote"], "download the context, and build from its directory")?;
     refuse(params, &UNSUPPORTED, "leave it out")?;

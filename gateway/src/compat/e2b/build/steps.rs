@@ -124,6 +124,16 @@ impl Plan {
     }
 }
 
+/// Returns the last instructions of a template whose sandboxes have a user namespace.
+pub(super) fn renumber_owners() -> String {
+    let mut writer = Writer::default();
+    writer.comment("finalize", "Checking the owners of files");
+    // The template may have replaced PATH.
+    let script = concat!("export PATH=/usr/bin:/bin:$PATH\n", include_str!("renumber.sh"));
+    writer.run_as_root("--network=none ", &["/bin/sh", "-c", script]);
+    writer.text
+}
+
 /// The number and the text of the step that a line of the Dockerfile belongs to.
 pub(super) fn step_at(dockerfile: &str, line: u32) -> (&str, &str) {
     let comments =

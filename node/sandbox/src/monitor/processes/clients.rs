@@ -10,12 +10,16 @@ use crate::{commands::record::Record, monitor::control::Server};
 
 /// How long a process keeps waiting for a starter that has lost its connection.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a client that needs all output: enough for a restart of a server or the agent.
+pub(super) const AWAITED_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(in crate::monitor) struct Clients {
     attached: Vec<Client>,
     /// The offset of a starter that is expected to attach, and the deadline for that.
     pub(in crate::monitor) expected_starter: Option<(u64, Duration)>,
+    /// Replaces [`RECONNECT_TIMEOUT`].
+    pub(super) reconnect_timeout: Option<Duration>,
     /// How long the process outlives its last owner, or `None` for no limit.
     pub(super) linger: Option<Duration>,
     expires_at: Option<Duration>,
@@ -71,11 +75,14 @@ impl Clients {
                 while client.receive(buffer, |frame| stdio.apply(frame)) && !is_connected {}
             }
             if !is_connected && client.is_starter && self.linger != Some(Duration::ZERO) {
-                self.expected_starter = Some((client.offset, now + RECONNECT_TIMEOUT));
+                let timeout = self.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
+                self.expected_starter = Some((client.offset, now + timeout));
             }
             is_connected
         });
-        self.expected_starter.take_if(|(_, deadline)| *deadline <= now);
+        // A client may reconnect before its old connection times out.
+        let has_starter = self.has_starter();
+        self.expected_starter.take_if(|(_, deadline)| has_starter || *deadline <= now);
         if self.expires_at.is_none()
             && !self.is_released
             && !self.attached.iter().any(|client| client.is_owner)

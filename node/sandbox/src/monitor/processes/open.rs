@@ -3,6 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use boss_proto::{
+    annotations::AWAITS_ATTACH,
     commands::{
         COMMAND_EXISTS, COMMAND_NOT_FOUND, NOT_RUNNING, SANDBOX_ERROR, TOO_MANY_COMMANDS,
         is_process_id,
@@ -12,6 +13,7 @@ use boss_proto::{
 
 use super::{
     Client, Context, Processes,
+    clients::AWAITED_TIMEOUT,
     history::{History, record_failed},
     process::Process,
 };
@@ -41,17 +43,9 @@ impl Processes {
         }
         self.pin(client.peer_id, &request.id);
         self.find_or_start(&request, context)?;
-        let attachment = &context.plan.spec.attachment;
-        let expects_starter = attachment.is_awaited || attachment.input_once;
-        let is_first = request.is_main()
-            && request.is_starter
-            && !std::mem::replace(&mut self.was_main_attached, true);
         let Some(process) = self.get(&request.id) else { return Ok(()) };
-        // The request that created the pod is not known here. Its caller is the first to attach,
-        // and names an offset when it reconnects.
-        if process.is_main() && request.linger.is_none() {
-            let is_reconnect = request.offset.is_some() && !process.clients.has_starter();
-            request.is_starter &= expects_starter && (is_first || is_reconnect);
+        if process.record.spec.labels.contains_key(AWAITS_ATTACH) {
+            process.clients.reconnect_timeout = Some(AWAITED_TIMEOUT);
         }
         attach(process, &request, client);
         Ok(())
@@ -199,7 +193,11 @@ fn attach(process: &mut Process, request: &Open, mut client: Client) {
     }
     let screen = request.screen.then(|| process.stdio.redraw(request.offset)).flatten();
     let end = process.stdio.output.end();
-    let oldest = if process.is_command() { 0 } else { process.stdio.output.start() };
+    let oldest = match request.offset {
+        _ if process.is_command() => 0,
+        Some(_) => process.stdio.output.oldest(),
+        None => process.stdio.output.start(),
+    };
     client.offset = match request.offset {
         _ if screen.is_some() || request.detach => end,
         // The offset is that of an earlier execution of the container.

@@ -22,13 +22,22 @@ const LAG_BYTES_MAX: u64 = 256 * 1024;
 /// The same for a command. It is less than the kept output, because data in flight is read again
 /// after a reconnect.
 const KEPT_LAG_BYTES_MAX: u64 = COMMAND_OUTPUT_BYTES_KEPT / 4 * 3;
+/// The output of the main process that memory holds for a client that reconnects. Half of it is for
+/// data that was in flight, and half for new output.
+const RESUMABLE_BYTES: u64 = 2 * STARTER_BYTES_MAX;
+/// Limits the overhead of a process that alternates between its streams.
+const RESUMABLE_CHUNKS_MAX: usize = 128 * 1024;
 /// Small writes are merged into chunks of up to this size. Old output is discarded in whole chunks.
 const MERGED_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Default)]
 pub(super) struct Output {
     chunks: VecDeque<Chunk>,
+    /// The output before `chunks`, which only a client that names its offset gets.
+    earlier: VecDeque<Chunk>,
     end: u64,
+    /// Whether to retain `earlier`.
+    pub(super) is_resumable: bool,
     /// Whether to retain recent output even if no client is attached.
     pub(super) retains_recent: bool,
     pub(super) disk: Option<Writer>,
@@ -59,6 +68,11 @@ impl Output {
     }
 
     /// Returns the offset of the oldest output in memory.
+    pub(super) fn oldest(&self) -> u64 {
+        self.earlier.front().map_or(self.start(), |chunk| chunk.offset)
+    }
+
+    /// Returns the offset at which a new client starts.
     pub(super) fn start(&self) -> u64 {
         self.chunks.front().map_or(self.end, |chunk| chunk.offset)
     }
@@ -69,8 +83,15 @@ impl Output {
     }
 
     /// Returns whether the process must wait for a starter that has read up to `offset`.
-    pub(super) fn is_too_far_ahead_of(&self, offset: u64) -> bool {
-        let lag_max = if self.disk.is_some() { KEPT_LAG_BYTES_MAX } else { LAG_BYTES_MAX };
+    pub(super) fn is_too_far_ahead_of(&self, offset: u64, is_attached: bool) -> bool {
+        let lag_max = if self.disk.is_some() {
+            KEPT_LAG_BYTES_MAX
+        } else if self.is_resumable && !is_attached && self.chunks.len() < RESUMABLE_CHUNKS_MAX {
+            // The client may never return, so most processes should not notice the wait.
+            STARTER_BYTES_MAX
+        } else {
+            LAG_BYTES_MAX
+        };
         self.end.saturating_sub(offset) >= lag_max
     }
 
@@ -83,7 +104,11 @@ impl Output {
         let starter = needed(starter.filter(|_| self.disk.is_none()), STARTER_BYTES_MAX);
         let recent = needed(self.retains_recent.then_some(0), RECENT_BYTES);
         let first = needed(reader, READER_BYTES_MAX).min(starter).min(recent);
-        self.chunks.drain(..self.index_of(first));
+        let oldest = needed(self.is_resumable.then_some(0), RESUMABLE_BYTES);
+        let count = index_of(&self.chunks, first);
+        self.earlier.extend(self.chunks.drain(..count));
+        let excess = self.earlier.len().saturating_sub(RESUMABLE_CHUNKS_MAX);
+        self.earlier.drain(..index_of(&self.earlier, oldest).max(excess));
     }
 
     /// Returns the next chunks at or after `offset`. `reader` keeps a client's position on disk
@@ -96,22 +121,23 @@ impl Output {
         {
             return chunks;
         }
-        let limit = offset.max(self.start()) + CHUNK_BYTES_MAX as u64;
+        let limit = offset.max(self.oldest()) + CHUNK_BYTES_MAX as u64;
         self.since(offset).take_while(|chunk| chunk.offset < limit).collect()
     }
 
     /// Returns the output in memory at or after `offset`.
     pub(super) fn since(&self, offset: u64) -> impl Iterator<Item = Chunk> {
-        self.chunks.range(self.index_of(offset)..).map(move |chunk| {
+        let parts = [&self.earlier, &self.chunks].into_iter();
+        parts.flat_map(move |chunks| chunks.range(index_of(chunks, offset)..)).map(move |chunk| {
             let skipped = offset.saturating_sub(chunk.offset);
             let data = chunk.data[skipped as usize..].to_vec();
             Chunk { offset: chunk.offset + skipped, stream: chunk.stream, data }
         })
     }
+}
 
-    fn index_of(&self, offset: u64) -> usize {
-        self.chunks.partition_point(|chunk| chunk.offset + chunk.data.len() as u64 <= offset)
-    }
+fn index_of(chunks: &VecDeque<Chunk>, offset: u64) -> usize {
+    chunks.partition_point(|chunk| chunk.offset + chunk.data.len() as u64 <= offset)
 }
 
 #[cfg(test)]
@@ -129,6 +155,18 @@ mod tests {
                 output.read(offset, &mut None).into_iter().map(|chunk| chunk.data).collect();
             assert_eq!(chunks.join(&b'|'), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn sent_output_is_kept_for_a_reconnect_but_not_for_new_clients() {
+        let mut output = Output { is_resumable: true, ..Output::default() };
+        (0..200).for_each(|_| output.push(Stream::Stdout, &[0; CHUNK_BYTES_MAX]));
+        output.trim(None, None);
+        assert_eq!(output.start(), output.end());
+        assert_eq!(output.read(0, &mut None)[0].offset, output.end() - RESUMABLE_BYTES);
+        output.is_resumable = false;
+        output.trim(None, None);
+        assert_eq!(output.oldest(), output.end());
     }
 
     #[test]

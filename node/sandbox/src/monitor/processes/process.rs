@@ -113,9 +113,9 @@ impl Process {
 
     /// Returns whether the output must not be read, because the starter is too far behind.
     pub(super) fn is_paused(&self) -> bool {
-        self.clients
-            .starter_offset()
-            .is_some_and(|offset| self.stdio.output.is_too_far_ahead_of(offset))
+        self.clients.starter_offset().is_some_and(|offset| {
+            self.stdio.output.is_too_far_ahead_of(offset, self.clients.has_starter())
+        })
     }
 
     /// Applies a control request, either completely or not at all.

@@ -133,7 +133,10 @@ fn describe(process: &mut Process, stdio: SavedStdio) -> SavedProcess {
         timeout: process.timeout_at.map(|deadline| deadline.saturating_sub(time::boottime())),
         unread_input: process.stdio.unread_input.iter().copied().collect(),
         is_input_complete: process.stdio.is_input_complete,
-        recent_output: output.since(0).map(|chunk| (chunk.stream, chunk.data)).collect(),
+        recent_output: output
+            .since(output.start())
+            .map(|chunk| (chunk.stream, chunk.data))
+            .collect(),
         screen: process.stdio.screen.as_mut().map(|screen| screen.render().unwrap_or_default()),
     }
 }

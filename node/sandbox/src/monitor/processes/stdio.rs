@@ -73,7 +73,7 @@ impl Stdio {
     /// Returns the screen, if a client that has the output up to `offset` needs a redraw.
     pub(super) fn redraw(&mut self, offset: Option<u64>) -> Option<Vec<u8>> {
         let screen = self.screen.as_mut()?;
-        let retained = self.output.start()..=self.output.end();
+        let retained = self.output.oldest()..=self.output.end();
         let has_seen_all =
             self.output.end() == 0 || offset.is_some_and(|offset| retained.contains(&offset));
         // A reconnecting client printed a notice about the lost connection over the full-screen

@@ -1,9 +1,9 @@
-//! Replays the final output of a main process that exited before the caller could attach.
+//! Replays the final output of a main process that exited before the caller had read it.
 
 use std::fs;
 
 use boss_sandbox::{
-    attach::{AttachFrame, AttachInfo, Decoder},
+    attach::{AttachFrame, AttachInfo, Decoder, FRAME_BYTES_MAX},
     files::{self, ExitKind},
 };
 
@@ -22,13 +22,22 @@ pub(super) async fn replay(
         _ => fs::read(monitor.dir.join(files::FINAL_OUTPUT)).map_err(|_| Error::NotRunning)?,
     };
     let mut decoder = Decoder::default();
-    decoder.push(&frames);
     let mut offset = 0;
-    while let Some(frame) = decoder.decode()? {
-        let (frame, end) = trim_to_offset(frame, offset, after);
-        offset = end;
-        if let Some(frame) = frame {
-            sink.send(frame).await;
+    for bytes in frames.chunks(FRAME_BYTES_MAX) {
+        decoder.push(bytes);
+        while let Some(frame) = decoder.decode()? {
+            let (frame, end) = trim_to_offset(frame, offset, after);
+            offset = end;
+            let frame = match frame {
+                // The caller was attached to the monitor before.
+                Some(AttachFrame::Attached(info)) if sink.offset.is_some() => {
+                    (info.offset > after).then(|| AttachFrame::Skipped(info.offset - after))
+                }
+                frame => frame,
+            };
+            if let Some(frame) = frame {
+                sink.send(frame).await;
+            }
         }
     }
     Ok(exit.into_process_exit().into())
