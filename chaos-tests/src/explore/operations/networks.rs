@@ -14,6 +14,8 @@ async fn share(world: &mut World, step: Step) -> Done {
 async fn compare_addresses(world: &mut World, step: Step) -> Done {
     let image = image::NAME;
     let run = "run -d --stop-timeout 0 --name";
+    // The image's own command would find its port taken.
+    let pause = "python3 -c __import__('signal').pause()";
     // The MAC address is derived from the IP address.
     let read =
         |name| format!("exec {name} python3 -c print(open('/sys/class/net/eth0/address').read())");
@@ -21,7 +23,7 @@ async fn compare_addresses(world: &mut World, step: Step) -> Done {
     for line in [
         format!("pull {image}"),
         format!("{run} net-owner {image}"),
-        format!("{run} net-guest --network container:net-owner {image}"),
+        format!("{run} net-guest --network container:net-owner {image} {pause}"),
         read("net-owner"),
         read("net-guest"),
         format!("{} net-owner", if step.flip(0) { "kill" } else { "restart" }),

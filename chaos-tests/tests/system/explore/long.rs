@@ -107,3 +107,8 @@ fn a_webhook_changes_a_pod_once_however_often_it_is_forked_and_restored() {
 fn a_new_injector_does_not_change_a_fork_with_memory() {
     replay("injector-and-fork", "build:0:57257,add-webhook:0:54549,fork-with-memory:0:29689");
 }
+
+#[test]
+fn containers_that_share_a_network_keep_its_address() {
+    replay("shared-network", "docker-share-network:0:0,docker-share-network:1:1");
+}
