@@ -1,9 +1,12 @@
-//! Converts the schemas of the OpenAPI v3 documents to OpenAPI v2, from which Terraform reads the types of manifests.
+//! Converts the schemas of the OpenAPI v3 documents to OpenAPI v2, from which Terraform and Argo CD read the types of manifests.
+
+pub mod protobuf;
 
 use serde_json::{Map, Value, json};
 
+use crate::openapi::GVK;
+
 const OWN_PREFIX: &str = "dev.boss.v1.";
-/// Clients look this definition up by its name.
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// Returns the `definitions` for the schemas of a v3 document.
@@ -20,15 +23,34 @@ pub fn definitions(mut document: Value) -> Map<String, Value> {
         convert(&mut schema, is_native);
         (rename(&name, is_native), schema)
     };
-    schemas.into_iter().map(definition).collect()
+    let own: Map<_, _> = schemas.into_iter().map(definition).collect();
+    let aliases: Vec<_> = own.iter().filter_map(kubernetes_alias).collect();
+    own.into_iter().chain(aliases).collect()
 }
 
+/// Gives Kubernetes' names to the definitions that clients look up by name.
 fn rename(name: &str, is_native: bool) -> String {
     match name.strip_prefix(OWN_PREFIX) {
         Some("ObjectMeta") => OBJECT_META.to_owned(),
         Some(message) if is_native => format!("{OWN_PREFIX}native.{message}"),
+        Some("Quantity") => "io.k8s.apimachinery.pkg.api.resource.Quantity".to_owned(),
         _ => name.to_owned(),
     }
+}
+
+/// Returns a copy of a built-in kind's definition under its name in Kubernetes. The copy does not
+/// claim the kind: Argo CD would replace it by its compiled-in schema, which rejects Boss's fields.
+fn kubernetes_alias((name, schema): (&String, &Value)) -> Option<(String, Value)> {
+    let text = |field: &str| schema[GVK][0][field].as_str();
+    let package = match text("group").filter(|_| name.starts_with(OWN_PREFIX))?.split('.').next()? {
+        "boss" => return None,
+        "" => "api.core".to_owned(),
+        "apiregistration" => "kube-aggregator.pkg.apis.apiregistration".to_owned(),
+        group => format!("api.{group}"),
+    };
+    let mut copy = schema.clone();
+    copy.as_object_mut()?.remove(GVK);
+    Some((format!("io.k8s.{package}.{}.{}", text("version")?, text("kind")?), copy))
 }
 
 fn convert(schema: &mut Value, is_native: bool) {
@@ -47,7 +69,10 @@ fn convert(schema: &mut Value, is_native: bool) {
         };
     }
     let Value::Object(fields) = schema else { return };
-    fields.retain(|name, _| !matches!(&**name, "allOf" | "anyOf" | "oneOf" | "not" | "nullable"));
+    fields.retain(|name, _| !matches!(&**name, "allOf" | "anyOf" | "oneOf" | "not"));
+    if let Some(nullable) = fields.remove("nullable") {
+        fields.insert("x-nullable".to_owned(), nullable);
+    }
     for (name, value) in fields {
         match (&**name, value) {
             ("properties", Value::Object(properties)) => {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::body::Body;
-use boss_kubernetes::{Form, custom::CustomForm, openapi};
+use boss_kubernetes::{Form, custom::CustomForm, openapi, openapi_v2};
 use boss_proto::kind::Kind;
 use bytes::Bytes;
 use http::{Response, StatusCode, header::ACCEPT};
@@ -23,6 +23,7 @@ use super::{
 
 /// The Kubernetes minor version whose API is served.
 const MINOR: &str = "34";
+const OPENAPI_V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// The kinds that `kubectl get all` shows.
 const CATEGORY_ALL: [Kind; 9] = [
@@ -65,30 +66,32 @@ fn git_version() -> String {
     format!("v1.{MINOR}.0+boss.{}", env!("CARGO_PKG_VERSION"))
 }
 
-/// Returns the OpenAPI v2 document. Its protobuf form is empty, so that kubectl leaves the
-/// validation of a `kind: List` to the server.
+/// Returns the OpenAPI v2 document, as JSON or protobuf.
 pub(super) async fn openapi_v2(call: &ApiRequest) -> Result<Response<Body>, Status> {
-    if call.header(&ACCEPT).contains("protobuf") {
-        return Ok(response::with_type(StatusCode::OK, "application/octet-stream", Body::empty()));
-    }
     let forms = custom::served_forms(&call.api).await;
+    if call.header(&ACCEPT).contains("protobuf") {
+        let work = move || openapi_v2::protobuf::encode(git_version(), v2_definitions(&forms));
+        let body = Body::from(custom::encode(&call.api, work).await?);
+        return Ok(response::with_type(StatusCode::OK, OPENAPI_V2_PROTOBUF, body));
+    }
     let encoded = custom::encode(&call.api, move || encode_openapi_v2(&forms)).await?;
     Ok(response::encoded(StatusCode::OK, encoded))
 }
 
-/// Encodes one schema at a time, because parsed schemas take ten times the memory of their text.
+/// Yields one custom schema at a time, because parsed schemas take ten times the memory of their text.
+fn v2_definitions(forms: &[CustomForm]) -> impl Iterator<Item = (String, Value)> {
+    let documents =
+        openapi::documents().into_values().chain(forms.chunks(1).map(openapi::custom_document));
+    let mut names = BTreeSet::new();
+    documents.flat_map(openapi_v2::definitions).filter(move |(name, _)| names.insert(name.clone()))
+}
+
 fn encode_openapi_v2(forms: &[CustomForm]) -> Vec<u8> {
     let info = json!({ "title": "Boss", "version": git_version() });
     let mut bytes =
         format!(r#"{{"swagger":"2.0","info":{info},"paths":{{}},"definitions":{{"#).into_bytes();
-    let documents =
-        openapi::documents().into_values().chain(forms.chunks(1).map(openapi::custom_document));
-    let mut names = BTreeSet::new();
-    for (name, schema) in documents.flat_map(boss_kubernetes::openapi_v2::definitions) {
-        if !names.insert(name.clone()) {
-            continue;
-        }
-        if names.len() > 1 {
+    for (index, (name, schema)) in v2_definitions(forms).enumerate() {
+        if index > 0 {
             bytes.push(b',');
         }
         response::write(&mut bytes, &Value::from(name));

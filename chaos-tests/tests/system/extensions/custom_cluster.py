@@ -92,6 +92,17 @@ class Cluster(GadgetCase):
         call("DELETE", self.definition)
         until(lambda: is_gone(self.definition))
 
+    def test_kubectl_validates_a_list_against_the_protobuf_form_of_openapi_v2(self) -> None:
+        def create(*items: Json, fails: bool = False) -> str:
+            return self.cli("kubectl", f"create --dry-run=server -f {self.file({'apiVersion': 'v1', 'kind': 'List', 'items': items})}", fails)
+
+        container = {"name": "a", "image": "a", "resources": {"limits": {"cpu": 1, "example.com/a": 1}}}
+        pod = named("a", apiVersion="v1", kind="Pod", spec={"containers": [container]}, status={"resize": "InProgress"})
+        create(pod, self.gadget(size=1))
+        errors = create(pod | {"typo": 1}, self.gadget(typo=1), fails=True)
+        self.assertIn('ValidationError(Pod): unknown field "typo"', errors)
+        self.assertIn("ValidationError(Gadget.spec)", errors)
+
     def test_kubectl_explains_applies_and_scales(self) -> None:
         self.assertIn("The number of parts.", self.cli("kubectl", f"explain gadgets.spec.size --api-version {self.group}/v1"))
         self.assertIn(f"test.{self.namespace}.v1.Gadget", call("GET", "/openapi/v2")["definitions"])

@@ -71,6 +71,16 @@ mod long {
     }
 
     #[test]
+    fn argo_cd_keeps_an_application_in_sync_with_server_side_apply() {
+        in_network_namespace(async || {
+            let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+            let programs = binaries::find_tool("tools/argo-cd/bin/argocd").with_file_name("");
+            let programs = programs.display().to_string();
+            run(&cluster, kubeconfig(&cluster, 1).await, "argo_cd.py", &programs).await;
+        });
+    }
+
+    #[test]
     fn traefik_in_a_pod_routes_by_its_custom_resources() {
         in_network_namespace(async || {
             let cluster = start(1, "tools/python.tar").await;

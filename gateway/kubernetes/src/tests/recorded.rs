@@ -6,9 +6,8 @@ use super::*;
 use crate::export_scale;
 
 /// Path prefixes at which the export may differ, each with the reason.
-const KNOWN_DIFFERENCES: [(&str, &str); 16] = [
+const KNOWN_DIFFERENCES: [(&str, &str); 15] = [
     ("Deployment/metadata/annotations", "the revision comes from the controller"),
-    ("Deployment/spec/template/spec/tolerations/0/operator", "Boss stores the default"),
     ("DaemonSet/metadata/annotations", "a deprecated generation"),
     ("Job/metadata/labels", "not copied from the template"),
     ("Job/spec/selector", "derived from the UID"),
