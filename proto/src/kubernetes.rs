@@ -206,11 +206,14 @@ fn reshape(
         "Volume" if fields.keys().all(|name| name == "name") => {
             fields.insert("emptyDir".to_owned(), json!({}));
         }
-        "VolumeMount" => pods::adapt_mount(fields),
+        "VolumeMount" => pods::adapt_mount(fields, path, report),
         "ServiceAccount" => pods::drop_unnamed_pull_secrets(fields),
         "ResourceList" => pods::adapt_resources(fields, path, report),
         "ServiceAccountTokenProjection" => pods::cap_token_lifetime(fields),
         "ResourceQuotaSpec" => roles_and_quotas::adapt_quota(fields, path, report),
+        "LimitRangeItem" => roles_and_quotas::adapt_limit_item(fields, path, report),
+        "PersistentVolumeClaimSpec" => drop_repeated_data_source(fields),
+        "ServiceSpec" => drop_open_source_ranges(fields),
         "Role" | "ClusterRole" => roles_and_quotas::adapt_role(fields, report),
         "ControllerRevision" => adapt_revision(fields),
         "Event" => adapt_event(fields),
@@ -239,6 +242,21 @@ fn qualify_owner(owner: &mut Map<String, Value>) {
     let text = |name: &str| owner.get(name).and_then(Value::as_str).unwrap_or_default();
     let kind = custom::owner_kind(text("apiVersion"), text("kind"));
     owner.insert("kind".to_owned(), kind.into());
+}
+
+/// Drops source ranges that allow every IPv4 client, the default of many charts.
+fn drop_open_source_ranges(spec: &mut Map<String, Value>) {
+    let is_open = |ranges: &Vec<Value>| ranges.iter().any(|range| range == "0.0.0.0/0");
+    spec.retain(|name, value| {
+        name != "loadBalancerSourceRanges" || !value.as_array().is_some_and(is_open)
+    });
+}
+
+/// Kubernetes copies `dataSource` to `dataSourceRef`, so its exports have both.
+fn drop_repeated_data_source(spec: &mut Map<String, Value>) {
+    if spec.get("dataSourceRef") == spec.get("dataSource") {
+        spec.remove("dataSourceRef");
+    }
 }
 
 fn adapt_revision(revision: &mut Map<String, Value>) {

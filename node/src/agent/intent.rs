@@ -266,7 +266,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
         attachment: Attachment {
             terminal: container.tty,
             input: container.stdin,
-            input_once: container.stdin_once,
+            input_once: container.stdin && container.stdin_once,
             is_awaited: role != Role::Ephemeral
                 && metadata.annotations.contains_key(annotations::AWAITS_ATTACH),
         },

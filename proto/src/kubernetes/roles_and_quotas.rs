@@ -1,5 +1,5 @@
-//! Converts Kubernetes roles and quotas, which may name kinds and resources that Boss lacks or
-//! names differently.
+//! Converts Kubernetes roles, quotas and LimitRanges, which may name kinds and resources that Boss
+//! lacks or names differently.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The quota resources whose names differ: the Kubernetes name, then the Boss name.
-const QUOTA_RESOURCE_NAMES: [(&str, &str); 10] = [
+const QUOTA_RESOURCE_NAMES: [(&str, &str); 11] = [
     ("cpu", "requests.cpu"),
     ("memory", "requests.memory"),
     ("ephemeral-storage", "requests.ephemeralStorage"),
@@ -23,6 +23,7 @@ const QUOTA_RESOURCE_NAMES: [(&str, &str); 10] = [
     ("requests.nvidia.com/gpu", "requests.gpu"),
     ("configmaps", "count/configmaps"),
     ("persistentvolumeclaims", "count/persistentvolumeclaims"),
+    ("resourcequotas", "count/resourcequotas"),
     ("secrets", "count/secrets"),
     ("services", "count/services"),
 ];
@@ -141,6 +142,30 @@ pub fn quota_name(name: &str) -> String {
     match kind.and_then(|kind| kind.api_groups().first()).filter(|group| !group.is_empty()) {
         Some(group) => format!("{name}.{group}"),
         None => name.to_owned(),
+    }
+}
+
+/// Moves the bounds of claims to their own fields. Kubernetes, too, gives a claim no default size.
+pub(super) fn adapt_limit_item(
+    item: &mut Map<String, Value>,
+    path: &str,
+    report: &mut ConversionReport,
+) {
+    if item.get("type").is_none_or(|limit_type| limit_type != "PersistentVolumeClaim") {
+        return;
+    }
+    for list in ["min", "max", "defaultLimit", "defaultRequest", "maxLimitRequestRatio"] {
+        let Some(Value::Object(amounts)) = item.get_mut(list) else { continue };
+        let Some(size) = amounts.remove("storage") else { continue };
+        if amounts.is_empty() {
+            item.remove(list);
+        }
+        if matches!(list, "min" | "max") {
+            let size = if size.is_number() { size.to_string().into() } else { size };
+            item.insert(format!("{list}Storage"), size);
+        } else {
+            report.ignore(format!("{path}.{}.storage", list.trim_end_matches("Limit")));
+        }
     }
 }
 

@@ -85,6 +85,7 @@ impl AdmissionContext<'_> {
             defaults::keep_class(old, &mut object);
         }
         self.warn_about_alias(&object);
+        super::node_name::to_selector(old, &mut object, is_from_kubernetes);
         handler(&mut object)?.mutate(&request, &mut report);
         let preconditions = if request.is_create {
             metadata::prepare_new(&mut object, (self.inputs.uid)(), &mut report);

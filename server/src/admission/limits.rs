@@ -1,6 +1,8 @@
-//! Applies the LimitRanges of a namespace: default resources for pods, and their minimum and
-//! maximum. Pure. Changing a range advances the namespace's admission epoch, so that apply sends a
+//! Applies the LimitRanges of a namespace: default resources for pods, and the bounds of pods and
+//! claims. Pure. Changing a range advances the namespace's admission epoch, so that apply sends a
 //! concurrent write back through admission.
+
+pub(super) mod bounds;
 
 use boss_proto::{
     key::Key,
@@ -8,12 +10,13 @@ use boss_proto::{
     object::Resource,
     quantity::Amounts,
     v1::{
-        LimitRange, LimitRangeItem, Object, PodSpec, ResourceList, ResourceQuota, Resources,
-        object::Body,
+        LimitRange, LimitRangeItem, Object, PersistentVolumeClaim, PodSpec, ResourceList,
+        ResourceQuota, Resources, object::Body,
     },
 };
-use boss_raft::state::View;
+use boss_raft::state::{View, feasible::claims::requested_bytes};
 
+use self::bounds::ResourceTotals;
 use super::checks::Report;
 
 /// The LimitRange items of one namespace, each with the name of its range.
@@ -22,7 +25,7 @@ pub(super) struct Limits<'a>(Vec<(&'a str, &'a LimitRangeItem)>);
 impl<'a> Limits<'a> {
     /// Returns the items that apply to the object with this key.
     pub(super) fn for_key(view: &'a View, key: &Key) -> Self {
-        if key.kind != Kind::Pod {
+        if !matches!(key.kind, Kind::Pod | Kind::PersistentVolumeClaim) {
             return Self(Vec::new());
         }
         let ranges = view
@@ -41,7 +44,7 @@ impl<'a> Limits<'a> {
         // Pod-level resources suppress the defaults for its containers.
         let pod_resources = spec.resources.clone().unwrap_or_default();
         for (_, item) in self.0.iter().filter(|(_, item)| item.r#type == "Container") {
-            for container in &mut spec.containers {
+            for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
                 fill_container(&pod_resources, item, &mut container.resources);
             }
         }
@@ -58,30 +61,28 @@ impl<'a> Limits<'a> {
 
     /// Reports resources that are outside the ranges.
     pub(super) fn check(&self, object: &Object, report: &mut Report) {
-        let Some(spec) = spec(object) else { return };
         for (range, item) in &self.0 {
-            if item.r#type == "Pod" {
-                check_item(range, item, "spec.resources", &pod_totals(spec), report);
-                continue;
-            }
-            for (index, container) in spec.containers.iter().enumerate() {
-                let field = format!("spec.containers[{index}].resources");
-                check_item(
-                    range,
-                    item,
-                    &field,
-                    &sum_resources([container.resources.as_ref()]),
-                    report,
-                );
+            if let Some(spec) = spec(object) {
+                bounds::check_pod(range, item, spec, report);
+            } else if let Some(claim) = PersistentVolumeClaim::from_object(object) {
+                bounds::check_claim(range, item, claim, report);
             }
         }
     }
 }
 
-/// Returns whether the pod's total requests or limits have changed.
+/// Returns whether the size of a claim, or a request or limit of a pod, has changed.
 pub(super) fn resources_changed(stored: &Object, object: &Object) -> bool {
-    let totals = |object| spec(object).map(pod_totals);
-    totals(stored) != totals(object)
+    fn totals(spec: &PodSpec) -> impl Iterator<Item = ResourceTotals<'_>> {
+        let containers = spec.containers.iter().chain(&spec.init_containers);
+        let all = containers.map(|container| &container.resources).chain([&spec.resources]);
+        all.map(|resources| ResourceTotals::new(resources.as_ref()))
+    }
+    let size = |object| PersistentVolumeClaim::from_object(object).map(requested_bytes);
+    match (spec(stored), spec(object)) {
+        (Some(old), Some(new)) => totals(old).ne(totals(new)),
+        _ => size(stored) != size(object),
+    }
 }
 
 fn range(object: &Object) -> Option<&LimitRange> {
@@ -108,9 +109,13 @@ fn spec_mut(object: &mut Object) -> Option<&mut PodSpec> {
 /// Restores the stored resources of containers that specify none.
 fn keep_stored_resources(stored: &PodSpec, object: &mut Object) {
     let Some(spec) = spec_mut(object) else { return };
-    for container in spec.containers.iter_mut().filter(|container| container.resources.is_none()) {
-        let stored_container =
-            stored.containers.iter().find(|before| before.name == container.name);
+    let containers = spec.containers.iter_mut().chain(&mut spec.init_containers);
+    for container in containers.filter(|container| container.resources.is_none()) {
+        let stored_container = stored
+            .containers
+            .iter()
+            .chain(&stored.init_containers)
+            .find(|before| before.name == container.name);
         container.resources = stored_container.and_then(|before| before.resources.clone());
     }
 }
@@ -164,6 +169,12 @@ fn fill_container(
             fields_mut(&mut limits)[index].clone_from(fields(&default_limit)[index]);
         }
     }
+    // The request of an extended resource equals its limit.
+    for (name, count) in default_limit.extended {
+        if !requests.extended.contains_key(&name) {
+            limits.extended.entry(name).or_insert(count);
+        }
+    }
     let non_empty = |list: ResourceList| (list != ResourceList::default()).then_some(list);
     let filled = Resources { requests: non_empty(requests), limits: non_empty(limits) };
     if filled != Resources::default() {
@@ -197,38 +208,6 @@ fn request_fits_limit(requests: &ResourceList, limits: &ResourceList, index: usi
     let amounts = |list| Amounts::try_from(list).map(|amounts: Amounts| amounts.fields()[index].1);
     // A limit of 0 means no limit.
     matches!((amounts(requests), amounts(limits)), (Ok(request), Ok(limit)) if limit > 0 && request <= limit)
-}
-
-/// Requests and limits as numbers. A limit also serves as a missing request. Unparsable quantities
-/// are left to validation.
-#[derive(Default, PartialEq)]
-struct ResourceTotals {
-    requests: [u64; 6],
-    limits: [u64; 6],
-}
-
-fn sum_resources<'a>(resources: impl IntoIterator<Item = Option<&'a Resources>>) -> ResourceTotals {
-    let mut sum = ResourceTotals::default();
-    for resources in resources.into_iter().flatten() {
-        let amounts = |list: &Option<ResourceList>| {
-            let amounts =
-                list.as_ref().and_then(|list| Amounts::try_from(list).ok()).unwrap_or_default();
-            amounts.fields().map(|(_, amount)| amount)
-        };
-        let requests = amounts(&resources.requests);
-        let limits = amounts(&resources.limits);
-        for index in 0..requests.len() {
-            let request = if requests[index] == 0 { limits[index] } else { requests[index] };
-            sum.requests[index] = sum.requests[index].saturating_add(request);
-            sum.limits[index] = sum.limits[index].saturating_add(limits[index]);
-        }
-    }
-    sum
-}
-
-fn pod_totals(spec: &PodSpec) -> ResourceTotals {
-    let containers = spec.containers.iter().map(|container| container.resources.as_ref());
-    sum_resources(std::iter::once(spec.resources.as_ref()).chain(containers))
 }
 
 /// Rejects a limit of 0, which means no limit, if a quota counts that limit: the pod could use any
@@ -267,50 +246,6 @@ pub(super) fn check_zero_limits(view: &View, key: &Key, object: &Object, report:
                     hint,
                 );
             }
-        }
-    }
-}
-
-fn check_item(
-    range: &str,
-    item: &LimitRangeItem,
-    field: &str,
-    totals: &ResourceTotals,
-    report: &mut Report,
-) {
-    let bounds = |list: &Option<ResourceList>| {
-        let amounts = list.as_ref().and_then(|list| Amounts::try_from(list).ok());
-        amounts.map(|amounts| amounts.fields())
-    };
-    let text = |list: &Option<ResourceList>, index: usize| {
-        list.as_ref().map_or("", |list| fields(list)[index].as_str()).to_owned()
-    };
-    for (index, (name, min)) in bounds(&item.min).into_iter().flatten().enumerate() {
-        if totals.requests[index] < min {
-            let minimum = text(&item.min, index);
-            let problem = format!("is less than {minimum}, the minimum of LimitRange {range:?}");
-            report.add(
-                format!("{field}.requests.{name}"),
-                problem,
-                format!("request {minimum} or more"),
-            );
-        }
-    }
-    for (index, (name, max)) in bounds(&item.max).into_iter().flatten().enumerate() {
-        if max == 0 {
-            continue;
-        }
-        let maximum = text(&item.max, index);
-        let mut report_violation = |list: &str, problem: &str| {
-            let problem = format!("{problem} {maximum}, the maximum of LimitRange {range:?}");
-            report.add(format!("{field}.{list}.{name}"), problem, format!("use {maximum} or less"));
-        };
-        if totals.limits[index] > max {
-            report_violation("limits", "is more than");
-        } else if totals.requests[index] > max {
-            report_violation("requests", "is more than");
-        } else if totals.limits[index] == 0 {
-            report_violation("limits", "is missing, so usage could exceed");
         }
     }
 }

@@ -9,8 +9,7 @@ must be valid for what they refer to:
   - '^clusterroles rules.0.(verbs|resourceNames|apiGroups|resources).0="'
   - '^secrets type='
 must not be empty:
-  - '^(resourcequotas|limitranges) spec(.hard|.limits)?='
-  - '^pods .*(preference(.matchExpressions)?|Execution.0.labelSelector|sources.0(.secret)?)=(null|\{\}|\[\])'
+  - '^pods .*(preference(.matchExpressions)?|sources.0(.secret)?)=(null|\{\}|\[\])'
 must not repeat: ['(finalizers|configMap.items)=\[.+\]']
 An Event needs the name of its object: ['^events (involvedObject|regarding)(.name)?=', '^events (type=|reason="x254"|count=-1)']
 "`workingDir` must be absolute": ['^pods .*workingDir=']

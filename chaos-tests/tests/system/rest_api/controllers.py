@@ -210,6 +210,57 @@ class DerivedValues(unittest.TestCase):
         schemas = call("GET", "/openapi/v2")["definitions"].values()
         self.assertIn([{"group": "apps", "version": "v1", "kind": "Deployment"}], [it.get("x-kubernetes-group-version-kind") for it in schemas])
 
+    def test_the_node_name_of_a_pod_or_template_selects_the_node(self) -> None:
+        spec = {"nodeName": "far", "restartPolicy": "Never", "containers": [CONTAINER]}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pinned"}, "spec": spec}
+        apply = f"{CORE}/pods/pinned?fieldManager=test"
+        pods = [call("PATCH", apply, pod, media="apply-patch+yaml") for _ in range(2)]
+        create(in_group("batch", "jobs"), "pinned", spec={"template": {"spec": spec}})
+        pods += wait(f"{CORE}/pods?labelSelector=job-name=pinned", lambda found: found["items"])["items"]
+        self.assertEqual([pod["spec"]["nodeSelector"] for pod in pods], [{"kubernetes.io/hostname": "far"}] * 3)
+        self.assertEqual(send("PATCH", f"{CORE}/pods/pinned", {"spec": {"nodeName": "near"}})[0], 422)
+
+
+class LimitRanges(unittest.TestCase):
+    def limit(self, **item: object) -> None:
+        namespace = f"limits-{time.time_ns()}"
+        self.core = f"/api/v1/namespaces/{namespace}"
+        create("/api/v1/namespaces", namespace)
+        send("POST", f"{self.core}/serviceaccounts", {"metadata": {"name": "default"}})
+        stored = create(f"{self.core}/limitranges", "range", spec={"limits": [item]})["spec"]["limits"][0]
+        self.assertEqual(stored | item, stored)
+
+    def pod(self, resources: Json, /, **init: object) -> tuple[int, Json]:
+        spec = {"containers": [CONTAINER | {"resources": resources}], "initContainers": [CONTAINER | {"name": "i"} | init] if init else []}
+        return send("POST", f"{self.core}/pods?dryRun=All", {"metadata": {"name": "a"}, "spec": spec})
+
+    def test_the_size_of_a_claim_is_bounded_also_when_it_grows(self) -> None:
+        self.limit(type="PersistentVolumeClaim", min={"storage": "1Gi"}, max={"storage": "2Gi"})
+        claims = f"{self.core}/persistentvolumeclaims"
+        for size, is_valid in [("1023Mi", False), ("1Gi", True), ("2Gi", True), ("2049Mi", False)]:
+            spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}
+            self.assertEqual(send("POST", claims, {"metadata": {"name": size.lower()}, "spec": spec})[0] == 201, is_valid, size)
+        self.assertIn("maximum", send("PATCH", f"{claims}/1gi", {"spec": spec})[1]["message"])
+        self.assertEqual(self.pod({})[0], 201)
+
+    def test_a_ratio_bounds_the_limit_by_the_request(self) -> None:
+        for scope in ("Container", "Pod"):
+            self.limit(type=scope, maxLimitRequestRatio={"cpu": "1100m"})
+            codes = [self.pod({"requests": {"cpu": "100m"}, "limits": limits})[0] for limits in ({"cpu": "110m"}, {"cpu": "111m"}, {})]
+            self.assertEqual([code == 201 for code in codes], [True, False, False])
+
+    def test_init_containers_get_the_defaults_and_bounds_of_every_resource(self) -> None:
+        for name in ("cpu", "ephemeral-storage", "example.com/a"):
+            self.limit(type="Container", max={name: "2"})
+            self.assertEqual(self.pod({}, resources={})[1]["spec"]["initContainers"][0]["resources"]["limits"], {name: "2"})
+            self.assertIn("maximum", self.pod({}, resources={"limits": {name: "3"}})[1]["message"])
+
+    def test_a_pod_counts_its_sidecars_and_its_largest_init_container(self) -> None:
+        self.limit(type="Pod", max={"cpu": "2"})
+        for cpu, policy, is_valid in [("2", None, True), ("3", None, False), ("1", "Always", True), ("2", "Always", False)]:
+            code, _ = self.pod({"limits": {"cpu": "1"}}, resources={"limits": {"cpu": cpu}}, restartPolicy=policy)
+            self.assertEqual(code == 201, is_valid, (cpu, policy))
+
 
 create("/api/v1/namespaces", NAMESPACE)
 unittest.main(warnings="ignore")

@@ -49,7 +49,23 @@ impl Handler for v1::ClusterRole {
     }
 }
 
+/// An omitted API group means the only valid one, so adding or removing it is no change.
+fn keep_api_group(old: Option<&v1::RoleRef>, role: &mut Option<v1::RoleRef>) {
+    if let (Some(old), Some(role)) = (old, role)
+        && matches!(&*role.api_group, "" | rbac::RBAC_GROUP)
+    {
+        role.api_group.clone_from(&old.api_group);
+    }
+}
+
 impl Handler for v1::RoleBinding {
+    fn mutate(&mut self, request: &Request<'_>, _report: &mut Report) {
+        keep_api_group(
+            request.old::<Self>().and_then(|old| old.role_ref.as_ref()),
+            &mut self.role_ref,
+        );
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         rbac::check_binding(self.role_ref.as_ref(), &self.subjects, Scope::Namespace, report);
         if request.old::<Self>().is_some_and(|old| old.role_ref != self.role_ref) {
@@ -59,6 +75,13 @@ impl Handler for v1::RoleBinding {
 }
 
 impl Handler for v1::ClusterRoleBinding {
+    fn mutate(&mut self, request: &Request<'_>, _report: &mut Report) {
+        keep_api_group(
+            request.old::<Self>().and_then(|old| old.role_ref.as_ref()),
+            &mut self.role_ref,
+        );
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         rbac::check_binding(self.role_ref.as_ref(), &self.subjects, Scope::Cluster, report);
         if request.old::<Self>().is_some_and(|old| old.role_ref != self.role_ref) {

@@ -124,7 +124,6 @@ fn affinity_and_topology_spread_are_validated() {
     let prefix = "spec.affinity.podAffinity.required[0]";
     for (spec, invalid_field) in [
         (affinity("labelSelector: {matchLabels: {a: b}}"), format!("{prefix}.topologyKey")),
-        (affinity("topologyKey: zone"), format!("{prefix}.labelSelector")),
         (
             affinity("topologyKey: zone, labelSelector: {matchExpressions: [{key: a, operator: Near}]}"),
             format!("{prefix}.labelSelector.matchExpressions[0].operator"),

@@ -11,12 +11,13 @@ use boss_proto::{
 
 use super::{
     Report,
-    workload::{TEMPLATE, check_template},
+    workload::{TEMPLATE, check_no_node_name, check_template},
 };
 
 const TAGS_MAX: usize = 32;
 
 pub(crate) fn check(spec: &BuildSpec, report: &mut Report) {
+    check_no_node_name(spec.template.as_ref(), report);
     check_template(TEMPLATE, spec.template.as_ref(), &[RestartPolicy::Never], report);
     let pod = spec.template.as_ref().and_then(|template| template.spec.as_ref());
     if pod.is_some_and(|pod| pod.containers.len() + pod.init_containers.len() > 1) {

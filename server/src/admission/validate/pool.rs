@@ -9,11 +9,12 @@ use boss_proto::{
 
 use super::{
     Report,
-    workload::{TEMPLATE, check_max, check_template, require_spec},
+    workload::{TEMPLATE, check_max, check_no_node_name, check_template, require_spec},
 };
 
 pub(crate) fn check(spec: Option<&SandboxPoolSpec>, report: &mut Report) {
     let Some(spec) = require_spec(spec, report) else { return };
+    check_no_node_name(spec.template.as_ref(), report);
     check_template(TEMPLATE, spec.template.as_ref(), RestartPolicy::ALL, report);
     let pod = spec.template.as_ref().and_then(|template| template.spec.as_ref());
     if let Some(Ok(state)) = pod.map(RunState::of)

@@ -24,7 +24,7 @@ const SELECTORS_MAX: usize = 16;
 /// The API group of priority classes.
 const SCHEDULING_GROUP: &str = "scheduling.k8s.io";
 /// The API group of roles and their subjects.
-const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+pub(crate) const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The scope in which a role or binding applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,9 +72,9 @@ fn check_rule(field: &str, rule: &PolicyRule, scope: Scope, report: &mut Report)
         );
     }
     for (index, verb) in rule.verbs.iter().enumerate() {
-        if verb != "*"
-            && (verb.is_empty() || !verb.chars().all(|character| character.is_ascii_lowercase()))
-        {
+        let is_verb = verb.starts_with(|first: char| first.is_ascii_lowercase())
+            && verb.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-:".contains(&byte));
+        if verb != "*" && !is_verb {
             report.add(
                 format!("{field}.verbs[{index}]"),
                 format!("{verb:?} is not a verb"),

@@ -87,9 +87,6 @@ fn check_external(spec: &ServiceSpec, report: &mut Report) {
 }
 
 fn check_address(spec: &ServiceSpec, report: &mut Report) {
-    if !spec.external_name.is_empty() {
-        report.add("spec.externalName", "is set", "use type ExternalName, or omit the field");
-    }
     match spec.cluster_ip.as_str() {
         "" => {}
         "None" if has_node_ports(spec) => {

@@ -70,9 +70,6 @@ pub(super) fn check(field: &str, container: &Container, report: &mut Report) {
             "use an absolute path without ..",
         );
     }
-    if container.stdin_once && !container.stdin {
-        report.add(format!("{field}.stdinOnce"), "has no effect without stdin", "set stdin, too");
-    }
 }
 
 fn check_probe(

@@ -127,7 +127,7 @@ fn check_dns_config(config: &DnsConfig, report: &mut Report) {
             report.add(field_path, format!("{server:?} is not an IP address"), "");
         }
     }
-    for (index, search) in config.searches.iter().enumerate() {
+    for (index, search) in config.searches.iter().enumerate().filter(|(_, name)| *name != ".") {
         let name = search.strip_suffix('.').unwrap_or(search);
         report.check(format!("{field}.searches[{index}]"), labels::check_dns_name(name));
     }

@@ -112,13 +112,8 @@ fn check_pod_affinity(field: &str, pods: &PodAffinity, report: &mut Report) {
 
 fn check_pod_term(field: &str, term: &PodAffinityTerm, report: &mut Report) {
     check_topology_key(field, &term.topology_key, report);
-    match &term.label_selector {
-        Some(selector) => check_labels(&format!("{field}.labelSelector"), selector, report),
-        None => report.add(
-            format!("{field}.labelSelector"),
-            "is missing, so the term matches no pod",
-            "set a selector; {} selects all pods",
-        ),
+    if let Some(selector) = &term.label_selector {
+        check_labels(&format!("{field}.labelSelector"), selector, report);
     }
     if let Some(selector) = &term.namespace_selector {
         check_labels(&format!("{field}.namespaceSelector"), selector, report);
