@@ -16,7 +16,7 @@ run kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1
     --endpoint-reconciler-type none --service-cluster-ip-range 10.207.0.0/16 --feature-gates $gates \
     --tls-cert-file server.crt --tls-private-key-file server.key --token-auth-file tokens.csv --authorization-mode RBAC \
     --service-account-issuer https://kubernetes.default.svc --service-account-key-file server.crt \
-    --service-account-signing-key-file server.key
+    --service-account-signing-key-file server.key --allow-privileged
 
 if [ "$parts" != api ]; then
     until kubectl --kubeconfig kubeconfig --cache-dir cache get --raw /readyz >/dev/null 2>&1; do sleep 0.1; done

@@ -18,6 +18,8 @@ use boss_proto::manifest;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential");
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Script {
@@ -122,7 +124,7 @@ fn boss_responds_like_kube_apiserver_except_for_listed_differences() {
     if !requirements::are_met(&[]) {
         return;
     }
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential/requests.yaml");
+    let file = format!("{DIRECTORY}/requests.yaml");
     let script =
         manifest::value_from_yaml(&fs::read_to_string(file).expect("the file is readable"));
     let script: Script = serde_json::from_value(script.expect("the script is valid YAML"))
@@ -155,20 +157,44 @@ fn boss_responds_like_kube_apiserver_except_for_listed_differences() {
     assert!(problems.is_empty(), "{} differences:\n{}", problems.len(), problems.join("\n"));
 }
 
-#[test]
-fn generated_requests_that_kubernetes_accepts_are_accepted_or_listed_in_the_manual() {
+/// Runs a script with the kubeconfigs of Boss and Kubernetes. Returns its output, or `None` if the
+/// test is skipped.
+fn run_script(name: &str, nodes: usize) -> Option<String> {
     if !requirements::are_met(&[]) || !Clients::are_installed() {
-        return;
+        return None;
     }
-    let output = net::in_new_namespaces(async || {
+    let script = format!("{DIRECTORY}/{name}");
+    let output = net::in_new_namespaces(async move || {
         kube::prepare_network().expect("the network namespace can be configured");
-        let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+        let cluster = Cluster::start(Spec { servers: 1, nodes, ..Spec::default() }).await;
         let kube = Kube::start(Components::Api, &[]).await.expect("Kubernetes starts");
         let mut python = std::process::Command::new(Clients::path("python"));
-        python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential/generated.py"));
+        python.args(["-B", &script]);
         let boss = Clients::for_cluster(&cluster).await.kubeconfig();
         python.args([boss, kube.kubeconfig()]).output().expect("Python starts")
     })
     .expect("root can create a network namespace");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[test]
+fn generated_requests_that_kubernetes_accepts_are_accepted_or_listed_in_the_manual() {
+    run_script("generated.py", 0);
+}
+
+#[test]
+fn every_field_of_the_openapi_document_has_its_recorded_verdict() {
+    let Some(verdicts) = run_script("walk.py", 1) else { return };
+    let path = format!("{DIRECTORY}/verdicts.json");
+    if std::env::var_os("BOSS_WRITE_REFERENCE").is_some() {
+        fs::write(&path, &verdicts).expect("the file is writable");
+    }
+    let recorded = fs::read_to_string(path).expect("the file is readable");
+    let changed: Vec<_> = verdicts.lines().filter(|line| !recorded.contains(line)).collect();
+    assert!(
+        verdicts == recorded,
+        "record these verdicts with BOSS_WRITE_REFERENCE=1, then run `make reference`:\n{}",
+        changed.join("\n")
+    );
 }

@@ -12,11 +12,10 @@ import re
 import sys
 import urllib.parse
 from collections.abc import Iterator
-from typing import Any
 
-import urllib3
 import yaml
-from kubernetes import client, config
+
+from server import Server
 
 HERE = pathlib.Path(__file__).parent
 MANUAL = HERE.parents[3] / "docs/migrate/kubernetes.md"
@@ -28,20 +27,6 @@ FIELDS = """metadata.name metadata.namespace type reason source reportingCompone
     spec.clusterIP status.phase status.podIP status.nominatedNodeName status.successful"""
 
 Path = tuple[str | int, ...]
-
-
-class Server:
-    def __init__(self, kubeconfig: str) -> None:
-        settings = client.Configuration()
-        config.load_kube_config(kubeconfig, client_configuration=settings)
-        self.host = settings.host
-        self.headers = {"Content-Type": "application/json"} | {auth["key"]: auth["value"] for auth in settings.auth_settings().values()}
-        self.pool = urllib3.PoolManager(ca_certs=settings.ssl_ca_cert, cert_file=settings.cert_file, key_file=settings.key_file)
-
-    def send(self, path: str, body: object) -> tuple[int, Any]:
-        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
-        response = self.pool.request(method, self.host + path, body=text, headers=self.headers)
-        return response.status, json.loads(response.data)
 
 
 def mutations(value: object) -> Iterator[tuple[Path, object]]:
@@ -84,15 +69,15 @@ def requests() -> Iterator[tuple[str, str, object, Path]]:
 def main() -> None:
     servers = [Server(kubeconfig) for kubeconfig in sys.argv[1:]]
     for server in servers:
-        server.send("/api/v1/namespaces", {"metadata": {"name": "generated"}})
-        server.send("/api/v1/namespaces/generated/serviceaccounts", {"metadata": {"name": "default"}})
+        server.create_namespace("generated")
     stricter: dict[str, list[str]] = yaml.safe_load((HERE / "stricter.yaml").read_text())
     problems = [f"the manual does not say: {text}" for text in stricter if text not in " ".join(MANUAL.read_text().split())]
     patterns = {pattern for listed in stricter.values() for pattern in listed}
     unused = set(patterns)
     outcomes: collections.Counter[str] = collections.Counter()
     for name, url, body, path in requests():
-        (code, boss), (expected_code, kubernetes) = (server.send(url, body) for server in servers)
+        replies = [server.send("GET" if body is None else "POST", url, body) for server in servers]
+        (code, boss), (expected_code, kubernetes) = ((reply.code, reply.body) for reply in replies)
         actual, expected = lookup(boss, path), lookup(kubernetes, path)
         if code >= 500 or (name.endswith(" seed") and (code, expected_code) != (201, 201)):
             problems.append(f"{name}: Boss {boss}, Kubernetes {kubernetes}")

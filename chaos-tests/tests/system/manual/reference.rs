@@ -1,7 +1,13 @@
 //! Generates the reference pages (commands, configuration keys, object fields, metrics) from the
 //! code and compares them with the committed ones. `make reference` rewrites them.
 
-use std::{collections::BTreeSet, env, fmt::Write, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    fmt::Write,
+    fs,
+    path::Path,
+};
 
 use boss_base::{
     metric_definitions::{node, raft, server, verify},
@@ -246,28 +252,47 @@ fn type_name(field: &Field) -> String {
     }
 }
 
+/// The result of differential/walk.py.
+#[derive(Deserialize)]
+struct Verdicts {
+    kinds: usize,
+    /// The numbers of fields, values and updates, by verdict.
+    counts: BTreeMap<String, BTreeMap<String, usize>>,
+    /// The fields of each type, by verdict.
+    types: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+}
+
 /// Generates the page that says how each field of a Kubernetes manifest is handled.
 fn kubernetes_fields() -> String {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential/verdicts.json");
+    let recorded = fs::read_to_string(file).expect("the file is readable");
+    let Verdicts { kinds, counts, types } =
+        serde_json::from_str(&recorded).expect("the JSON has the expected shape");
     let mut text = format!(
-        "# Kubernetes manifests\n\n{GENERATED_NOTE} `bossctl explain KIND.FIELD` shows the same.\n\n\
+        "# Kubernetes manifests\n\n{GENERATED_NOTE}\n\n\
          `bossctl apply -f` accepts unmodified Kubernetes manifests and applies Kubernetes defaults. Fields that have no effect\n\
          are listed in one warning per object. A field is refused if ignoring it would weaken security, lose data or change\n\
          behavior. All refused fields are reported in one error, and the object is not stored.\n\n\
-         | kind | support |\n|---|---|\n"
+         The verdicts of fields come from a [test](../decisions/0188-measured-field-reference.md) that sends each field, enum value and update\n\
+         of {kinds} resources to Boss and to kube-apiserver 1.34. It does not cover `status`, subresources, or the fields inside an unsupported field.\n\n\
+         - *Honoured*: Boss accepted and returned every value and update that Kubernetes did, and does not report it as without effect.\n\
+         - Where a row names values or updates, the others are honoured.\n\
+         - *Not tested*: Kubernetes accepted no value, mostly because a feature gate is off by default.\n\n\
+         | tested | total | verdicts |\n|---|---|---|\n"
     );
+    for (subject, counts) in counts {
+        let total: usize = counts.values().sum();
+        let parts: Vec<_> = counts.iter().map(|(name, count)| format!("{count} {name}")).collect();
+        line(&mut text, &format!("| {subject} | {total} | {} |", parts.join(", ")));
+    }
+    line(&mut text, "\n## Kinds\n\n| kind | support |\n|---|---|");
     for row in kubernetes::kinds() {
         line(&mut text, &format!("| {} | {} |", row.name, handling(&row.becomes)));
     }
-    for message in kubernetes::messages() {
-        // Map types have no fields to list.
-        let rows = kubernetes::rows(message);
-        if rows.is_empty() {
-            continue;
-        }
-        let title = if message == "NodeAffinity" { "Affinity" } else { message };
-        line(&mut text, &format!("\n## {title}\n\n| field | support |\n|---|---|"));
-        for row in rows {
-            line(&mut text, &format!("| `{}` | {} |", row.name, handling(&row.becomes)));
+    for (name, verdicts) in types {
+        line(&mut text, &format!("\n## {name}\n\n| fields | support |\n|---|---|"));
+        for (verdict, fields) in verdicts.iter().rev() {
+            line(&mut text, &format!("| `{}` | {} |", fields.join("`, `"), cell(verdict)));
         }
     }
     text
