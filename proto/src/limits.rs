@@ -253,9 +253,9 @@ pub const EXEC_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The number of input messages that a server may send before the program consumes them. It is
 /// small because they share the session with heartbeats.
 pub const EXEC_INPUT_WINDOW: u32 = 2;
-/// The maximum total size of an exec's program name and arguments, each with its terminating zero
-/// byte. The same limit applies separately to its environment variables. The request then fits into
-/// one message to a monitor, including monitors of earlier releases.
+/// The maximum total size of an exec's environment variables and working directory. Monitors of
+/// earlier releases can also be sent a command line of this size, counting the terminating zero byte
+/// of each argument.
 pub const EXEC_COMMAND_BYTES_MAX: usize = 512 * 1024;
 /// The maximum size of one argument or environment variable of an exec, with its terminating zero
 /// byte. It equals Linux's `MAX_ARG_STRLEN`.

@@ -107,6 +107,10 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     if pod_restart::workload(source).is_some() {
         metadata.labels.insert(DETACHED.to_owned(), "true".to_owned());
     }
+    // A static address leads to one pod, so a fork could take the source's traffic.
+    for group in spec.network.iter_mut().flat_map(|network| &mut network.groups) {
+        group.aliases.retain(|alias| boss_proto::network_groups::static_address(alias).is_none());
+    }
     spec.hostname.clear();
     renew_expiry(spec);
     if !spec.host_network {

@@ -17,12 +17,12 @@ const LINES: u64 = 30;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_agent_adopts_its_sandboxes_and_no_line_of_output_is_missing() {
-    check_restart(AgentExit::Kill).await;
+    Box::pin(check_restart(AgentExit::Kill)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_that_is_stopped_cleanly_leaves_its_sandboxes_running() {
-    check_restart(AgentExit::Stop).await;
+    Box::pin(check_restart(AgentExit::Stop)).await;
 }
 
 enum AgentExit {

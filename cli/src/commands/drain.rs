@@ -42,6 +42,13 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
     // An explicit --timeout limits the wait too, as it does for delete.
     let timeout = session.timeout_given.unwrap_or(args.wait_timeout).min(args.wait_timeout);
     let deadline = SystemClock.monotonic() + timeout;
+    // A pod cannot move or hibernate while another one uses its network, so those go first.
+    let (joined, mut to_evict): (Vec<_>, Vec<_>) = to_evict
+        .into_iter()
+        .partition(|pod| pod.spec.as_ref().and_then(boss_proto::shared_network::owner).is_some());
+    if let Some(exit) = Box::pin(evict::evict_all(&joined, args, deadline, session)).await {
+        return Ok(exit);
+    }
     let moves::Remaining { unmoved, hibernated } =
         Box::pin(moves::move_pods(to_move, args, deadline, session)).await?;
     to_evict.extend(pods_to_delete(&nodes.join(", "), &unmoved, args)?);

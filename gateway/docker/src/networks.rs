@@ -78,7 +78,9 @@ async fn inspect(State(engine): State<Engine>, Path(id): Path<String>) -> Result
     let network = Network::find(&engine, &id).await?;
     let containers = Container::list(&engine).await?;
     let describe = |container: &Container| {
-        let address = endpoints::address(container).map(|address| format!("{address}/32"));
+        let settings = endpoints::settings(container);
+        let address = settings["Networks"][&network.name]["IPAddress"].as_str();
+        let address = address.filter(|ip| !ip.is_empty()).map(|ip| format!("{ip}/32"));
         let endpoint = json!({
             "Name": container.name, "EndpointID": container.id, "MacAddress": "",
             "IPv4Address": address.unwrap_or_default(), "IPv6Address": "",

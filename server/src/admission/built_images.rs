@@ -8,7 +8,9 @@ use boss_proto::{
     builds::{
         BUILD_LABEL, BUILT_IMAGES_ANNOTATION, MOUNT_VOLUME_PREFIX, STEP_ANNOTATION, STEP_CONTAINER,
     },
+    features::Feature,
     intent::{RestartPolicy, SandboxClass},
+    kind::Kind,
     references, snapshots,
     v1::{Container, Pod, PodSpec},
 };
@@ -61,6 +63,8 @@ impl AdmissionContext<'_> {
             "its signature cannot be verified in a build step"
         } else if matches!(SandboxClass::resolve(spec), Ok(SandboxClass::Microvm)) {
             "a step in a microVM has only one"
+        } else if self.has_older_agent() {
+            "a node's agent must be upgraded to tell it from the step"
         } else {
             return;
         };
@@ -70,6 +74,18 @@ impl AdmissionContext<'_> {
             format!("a webhook has added a container ({webhooks}), but {problem}"),
             format!("exclude the label {BUILD_LABEL} in the webhook's objectSelector"),
         );
+    }
+
+    /// Agents support sidecars of steps since their built-in provider shares networks.
+    fn has_older_agent(&self) -> bool {
+        self.view
+            .list(Kind::Node, None)
+            .filter_map(|record| record.node()?.status.as_ref()?.runtime_capabilities.as_ref())
+            .flat_map(|capabilities| &capabilities.providers)
+            .filter(|provider| {
+                provider.name == SandboxClass::Container.as_str() && provider.healthy
+            })
+            .any(|provider| !Feature::SharedNetwork.is_offered_by(provider))
     }
 
     fn resolve_tags(&self, pod: &mut Pod) {

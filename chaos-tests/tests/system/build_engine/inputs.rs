@@ -10,6 +10,8 @@ async fn the_cache_follows_the_files_that_a_step_reads_from_another_stage() {
         ("echo unrelated > /other; busybox touch -t 200001010000 /out/a", "Cached"),
         ("echo 2 > /out/a", "Succeeded"),
         ("busybox chown 5 /out/a", "Succeeded"),
+        ("busybox cp /out/a /out/b", "Succeeded"),
+        ("busybox ln /out/a /out/b", "Succeeded"),
     ] {
         let lines = [
             &format!("RUN busybox mkdir /out; echo 1 > /out/a; {change}"),

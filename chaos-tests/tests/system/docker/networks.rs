@@ -1,6 +1,8 @@
 //! Tests shared networks, addresses and UDP ports on two nodes, in a tenant's namespace.
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
+mod long;
+
 use std::time::Duration;
 
 use boss_chaos_tests::{

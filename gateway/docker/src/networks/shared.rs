@@ -108,6 +108,10 @@ pub(crate) async fn require_owner(engine: &Engine, container: &Container) -> Res
             ))
         })?;
     }
+    // A hibernated pod has no network.
+    if boss_proto::hibernation::is_requested(&owner.pod) {
+        owner.sandbox(engine).resume().await?;
+    }
     match owner.status() {
         Status::Running | Status::Paused | Status::Restarting => Ok(()),
         status => Err(Error::conflict(format!(

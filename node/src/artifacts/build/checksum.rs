@@ -2,6 +2,7 @@
 //! modification times do not count.
 
 use std::{
+    collections::HashMap,
     fs::File,
     io::{self, Read},
     path::Path,
@@ -33,14 +34,15 @@ impl Images {
         self.run_build_task(move |_| {
             let tree = tree_of(Some(&image));
             let mut hash = Context::new(&SHA256);
+            let mut links = HashMap::new();
             for source in &copy.sources {
                 let CopySource::Path { pattern, .. } = source else { continue };
                 select::for_each(&tree, &copy, pattern, |found| {
                     let root = Path::new("/").join(&found.name);
-                    hash_entry(&mut hash, &root, &found.entry, &cancelled)?;
+                    hash_entry(&mut hash, &mut links, &root, &found.entry, &cancelled)?;
                     let mut entries = found.contents.entries().iter();
                     entries.try_for_each(|(path, entry)| {
-                        hash_entry(&mut hash, path, entry, &cancelled)
+                        hash_entry(&mut hash, &mut links, path, entry, &cancelled)
                     })
                 })?;
             }
@@ -52,12 +54,17 @@ impl Images {
 
 fn hash_entry(
     hash: &mut Context,
+    links: &mut HashMap<u64, String>,
     path: &Path,
     entry: &Entry,
     cancelled: &CancellationToken,
 ) -> io::Result<()> {
     let Attributes { uid, gid, mode, mut xattrs, .. } = entry.attributes.clone();
     xattrs.sort();
+    // A copy keeps hard links, so each one also hashes the first path of its inode.
+    if let Kind::File { inode: Some(inode), .. } = &entry.kind {
+        hash.update(links.entry(*inode).or_insert_with(|| format!("{path:?}")).as_bytes());
+    }
     let content = match &entry.kind {
         Kind::File { data, .. } => hash_file(data, cancelled)?,
         Kind::Directory => "directory".to_owned(),

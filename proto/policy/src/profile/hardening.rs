@@ -113,9 +113,14 @@ fn check_context(restricted: bool, context: &PodSecurityContext, report: &mut Re
     check_user(restricted, field, *run_as_user, *run_as_non_root, report);
     check_confinement(field, seccomp_profile.as_ref(), app_armor_profile.as_ref(), report);
     for (index, Sysctl { name, .. }) in sysctls.iter().enumerate() {
-        if boss_proto::sysctls::safe(name).is_none() {
-            report(&format!("{field}.sysctls[{index}]"), "affects more than the sandbox");
-        }
+        let problem = match boss_proto::sysctls::safe(name) {
+            None => "affects more than the sandbox",
+            Some(name) if restricted && !boss_proto::sysctls::SAFE.contains(&name) => {
+                "is not in the safe set of Kubernetes"
+            }
+            Some(_) => continue,
+        };
+        report(&format!("{field}.sysctls[{index}]"), problem);
     }
 }
 

@@ -40,6 +40,14 @@ fn a_hardened_pod_passes_every_profile() {
 }
 
 #[test]
+fn the_restricted_profile_allows_only_the_safe_sysctls_of_kubernetes() {
+    let sysctl = "securityContext: {sysctls: [{name: net.core.somaxconn, value: '9'}]}";
+    let spec = hardened_spec(&format!("{READONLY}, {sysctl}"));
+    check_profile(Profile::Baseline, &spec, &[]);
+    check_profile(Profile::Restricted, &spec, &["spec.securityContext.sysctls[0]"]);
+}
+
+#[test]
 fn host_access_violates_both_profiles() {
     for (extra_fields, field) in [
         ("security: {readonlyRootfs: true, privileged: true}", "spec.security.privileged"),

@@ -16,7 +16,7 @@ use crate::state::{
     annotations, feasible,
     outcome::{Outcome, Rejection},
     record::Record,
-    version::POD_RESTARTS,
+    version::{ADMISSION_POLICIES, POD_RESTARTS},
 };
 
 /// Whether the update requests a restart. Only a change from Stopped to an explicit Running does,
@@ -119,9 +119,13 @@ fn make_pending(context: &OperationContext<'_>, pod: &mut Pod) {
         last_transition_time: now,
         observed_generation: pod.metadata.as_ref().map_or(0, |metadata| metadata.generation),
     };
+    // The node reserves the address that the status names.
+    let keeps_address = context.registry.apply_version() >= ADMISSION_POLICIES
+        && pod.spec.as_ref().is_some_and(|spec| spec.keep_files_on_restart);
     pod.status = Some(v1::PodStatus {
         phase: PodPhase::Pending.to_string(),
         sandbox_state: SandboxState::Pending.to_string(),
+        pod_ip: if keeps_address { before.pod_ip } else { String::new() },
         class: before.class,
         provider: before.provider,
         qos_class: before.qos_class,

@@ -112,6 +112,11 @@ fn check_totals(
         let (list, problem) = match maximums.get(name) {
             Some(max) if limit(name) > *max => ("limits", "is more than"),
             Some(max) if request(name) > *max => ("requests", "is more than"),
+            // For GPUs and extended resources, 0 means none instead of no limit.
+            None if (name == "gpu" || extended_resources::is_name(name)) && limit(name) > 0 => {
+                ("limits", "is more than")
+            }
+            _ if extended_resources::is_name(name) => continue,
             Some(_) if limit(name) == 0 => ("limits", "is missing, so usage could exceed"),
             _ => continue,
         };

@@ -101,3 +101,13 @@ fn a_value_outside_the_range_is_reported_with_its_field() {
         &["spec.resources.limits.memory"],
     );
 }
+
+#[test]
+fn a_maximum_of_zero_forbids_a_counted_resource() {
+    let items = "[{type: Container, max: {gpu: '0', extended: {a.io/b: '0', a.io/c: '1'}}}]";
+    check_refused(items, "{}", &[]);
+    for (limits, name) in [("{gpu: '1'}", "gpu"), ("{extended: {a.io/b: '1'}}", "a.io/b")] {
+        let field = format!("spec.containers[0].resources.limits.{name}");
+        check_refused(items, &format!("{{limits: {limits}}}"), &[&field]);
+    }
+}

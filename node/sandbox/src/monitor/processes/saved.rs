@@ -35,6 +35,9 @@ pub(in crate::monitor) struct SavedProcess {
     is_internal: bool,
     #[serde(default)]
     is_ssh_session: bool,
+    /// Whether a client may reconnect and ask for the output that it has missed.
+    #[serde(default)]
+    is_resumable: bool,
     linger: Option<Duration>,
     /// The time that is left until its timeout.
     timeout: Option<Duration>,
@@ -90,6 +93,10 @@ impl Processes {
     pub(in crate::monitor) fn continue_main(&mut self, saved: SavedProcess) {
         let main = &mut self.table[MAIN];
         main.clients.expected_starter = None;
+        if saved.is_resumable {
+            main.stdio.output.is_resumable = true;
+            self.resumable_until = time::boottime() + super::AWAITED_TIMEOUT;
+        }
         main.stdio.output.start_at(start_offset(&saved));
         restore_buffers(&mut main.stdio, saved);
     }
@@ -129,6 +136,7 @@ fn describe(process: &mut Process, stdio: SavedStdio) -> SavedProcess {
         is_command: process.is_command(),
         is_internal: process.is_internal,
         is_ssh_session: process.is_ssh_session,
+        is_resumable: output.is_resumable,
         linger: process.clients.linger,
         timeout: process.timeout_at.map(|deadline| deadline.saturating_sub(time::boottime())),
         unread_input: process.stdio.unread_input.iter().copied().collect(),

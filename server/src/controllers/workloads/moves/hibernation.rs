@@ -170,7 +170,9 @@ pub(super) fn report_upload_failure(pod: &Pod, problem: &str) -> Option<Step> {
 
 fn is_supported(view: &View, record: &Record) -> bool {
     let spec = record.pod().and_then(|pod| pod.spec.as_ref());
-    spec.is_some_and(|spec| hibernation::obstacle(spec).is_none()) && can_hibernate(view, record)
+    spec.is_some_and(|spec| hibernation::obstacle(spec).is_none())
+        && can_hibernate(view, record)
+        && crate::admission::shared_network::obstacle(view, record).is_none()
 }
 
 /// Whether others connect to the pod's address. Their packets wake a suspended pod, but a hibernated
