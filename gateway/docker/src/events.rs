@@ -16,6 +16,7 @@ use tokio::sync::broadcast;
 pub(crate) use self::watch::start;
 use crate::{
     container::Container,
+    containers,
     engine::Engine,
     error::Result,
     filters::{Filters, Labels},
@@ -145,8 +146,18 @@ async fn follow(State(engine): State<Engine>, params: Params) -> Result<Response
     let period = since.unwrap_or_default()..=until.unwrap_or(Duration::MAX);
     let remaining = period.end().saturating_sub(Duration::from_millis(engine.clock.unix_millis()));
     let end = engine.tasks.token().run_until_cancelled_owned(tokio::time::sleep(remaining));
-    let events = stream::iter(past).chain(live.take_until(end)).filter_map(move |event| {
-        ready((period.contains(&event.time) && event.matches(&filters)).then(|| event.describe()))
-    });
-    Ok(response::json_lines(events))
+    let is_wanted =
+        move |event: &Arc<Event>| period.contains(&event.time) && event.matches(&filters);
+    let past: Vec<_> = past.into_iter().filter(&is_wanted).collect();
+    let live = live.take_until(end).filter(move |event| ready(is_wanted(event)));
+    let live = live.then(move |event| after_output(Arc::clone(&engine), event));
+    Ok(response::json_lines(stream::iter(past).chain(live).map(|event| event.describe())))
+}
+
+/// Delays the event `die`, at which Compose exits without reading the rest of the output.
+async fn after_output(engine: Engine, event: Arc<Event>) -> Arc<Event> {
+    if event.action == "die" {
+        containers::wait_for_output(&engine, &event.id).await;
+    }
+    event
 }

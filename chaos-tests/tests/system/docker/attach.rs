@@ -11,6 +11,8 @@ use nix::sys::signal::Signal;
 
 /// The number of lines of the programs that finish during the outage.
 const LINES: usize = 20_000;
+/// Compose exits without printing what it has received but not yet processed.
+const COMPOSE_LINES: usize = 20;
 
 /// Prints `ready` until the test has created a file, and then numbered lines. Its text is unique to the run.
 fn script(docker: &Docker, lines: usize) -> String {
@@ -65,9 +67,10 @@ async fn assert_complete(clients: Vec<(String, RunningCommand)>, lines: usize) {
 #[test]
 fn clients_get_the_output_of_programs_that_finish_during_an_outage() {
     Docker::test(async |docker| {
+        let short = script(docker, COMPOSE_LINES);
         let script = script(docker, LINES);
         let bossctl = Bossctl::of(&docker.cluster);
-        let service = serde_json::json!({ "image": IMAGE, "command": ["sh", "-c", script] });
+        let service = serde_json::json!({ "image": IMAGE, "command": ["sh", "-c", short] });
         let project = serde_json::json!({ "name": "app", "services": { "job": service } });
         fs::write(docker.cli.home().join("compose.yaml"), project.to_string())
             .expect("the run's directory is writable");
@@ -79,19 +82,24 @@ fn clients_get_the_output_of_programs_that_finish_during_an_outage() {
             start(&docker.cli, "attach job", None),
             start(&docker.cli, "logs -f job", None),
             start(&docker.cli, "exec idle", Some(&script)),
-            start(&docker.cli, "compose up --no-log-prefix --exit-code-from job", None),
             start(&bossctl, &format!("run --rm {IMAGE}"), Some(&script)),
             start(&bossctl, "attach pod", None),
         ];
         wait_until_attached(docker, &clients).await;
+        let compose =
+            vec![start(&docker.cli, "compose up --no-log-prefix --exit-code-from job", None)];
+        wait_until_attached(docker, &compose).await;
         docker.cluster.kill_node(0);
         docker.cluster.kill_server(1);
-        release(&script);
-        let have_exited = async || wait::holds(roots_of(&script).is_empty(), "one is running");
-        docker.cluster.wait("the programs exit", have_exited).await;
+        for script in [&script, &short] {
+            release(script);
+            let have_exited = async || wait::holds(roots_of(script).is_empty(), "one is running");
+            docker.cluster.wait("the programs exit", have_exited).await;
+        }
         docker.cluster.start_server(1);
         docker.cluster.start_node(0);
         assert_complete(clients, LINES).await;
+        assert_complete(compose, COMPOSE_LINES).await;
     });
 }
 

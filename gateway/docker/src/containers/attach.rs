@@ -33,6 +33,8 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A client waits for at least ten minutes without output while the cluster cannot be reached.
 const RETRIES_MAX: u32 = 1_200;
+/// How long a client that does not read its output can delay the event `die`.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Sizes = watch::Receiver<Option<v1::TerminalSize>>;
 
@@ -77,6 +79,14 @@ pub(super) async fn attach(
         output.run(Box::pin(work)).await;
     });
     Ok(response)
+}
+
+/// Waits until the attached clients of a container that has exited have its output.
+pub(crate) async fn wait_for_output(engine: &Engine, id: &str) {
+    let session = engine.containers.sessions.get(id);
+    if !session.attached.is_closed() {
+        let _ = tokio::time::timeout(OUTPUT_TIMEOUT, session.readers.closed()).await;
+    }
 }
 
 /// The state of an attached client that outlives its connections to the cluster.
