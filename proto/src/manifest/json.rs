@@ -71,6 +71,8 @@ const USER_MAPS: &[&str] = &[
     "tagAnnotations",
     "links",
     "claims",
+    "extended",
+    "namedContexts",
 ];
 
 /// Parses JSON text. Unlike in plain serde_json, a duplicate field is an error.
