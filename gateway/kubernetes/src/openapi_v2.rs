@@ -70,6 +70,10 @@ fn convert(schema: &mut Value, is_native: bool) {
     }
     let Value::Object(fields) = schema else { return };
     fields.retain(|name, _| !matches!(&**name, "allOf" | "anyOf" | "oneOf" | "not"));
+    // Terraform rejects a type that is both a structure and a map.
+    if fields.get("additionalProperties").is_some_and(Value::is_object) {
+        fields.remove("properties");
+    }
     if let Some(nullable) = fields.remove("nullable") {
         fields.insert("x-nullable".to_owned(), nullable);
     }

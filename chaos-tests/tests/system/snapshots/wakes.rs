@@ -236,8 +236,6 @@ mod long {
     use super::*;
     use crate::hibernation::{assert_continues, event, start};
 
-    const REQUIREMENTS: &str = "boss.dev/restore-requirements";
-
     #[tokio::test(flavor = "multi_thread")]
     async fn a_pod_from_the_bucket_wakes_on_a_node_that_can_restore_it() {
         let (Some(bucket), Some(program)) = (Bucket::start().await, criu::program()) else {
@@ -257,26 +255,31 @@ mod long {
                 .unwrap();
         };
         let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
-        let Some(cluster) = cluster(spec, prepare).await else { return };
+        let Some(mut cluster) = cluster(spec, prepare).await else { return };
         let bossctl = Bossctl::of(&cluster);
         run(&cluster, "cordon node-2").await;
         let agent = start(&cluster.client(1), counter("agent")).await;
         let first = read(&agent).await.unwrap();
         run(&cluster, "suspend --hibernate --bucket agent").await;
         let stored = agent.pod().await.unwrap();
-        let required = hibernation::annotation(&stored, REQUIREMENTS).unwrap();
-        assert!(required.contains("restore.cgroup."), "{required}");
+        let required = hibernation::progress(&stored).restore_requirements.clone();
+        assert!(required.concat().contains("restore.cgroup."), "{required:?}");
 
-        // The nodes of this cluster are alike, so the source is made to look different.
-        let annotate = async |value: &str| {
-            let patch =
-                serde_json::json!({ "metadata": { "annotations": { REQUIREMENTS: value } } });
-            run(&cluster, &format!("patch pod agent -p {patch}")).await;
-        };
-        annotate("restore.xsave.1-1").await;
-        assert_fails(&bossctl, "resume agent", "XSAVE size 1-1").await;
+        // The nodes of this cluster are alike, so one is made to look different. Its agent would undo that.
+        cluster.kill_node(0);
+        let nodes = cluster.client(1).api::<boss_proto::v1::Node>("");
+        let mut node = nodes.get("node-1").await.unwrap();
+        let capabilities = node.status.as_mut().unwrap().runtime_capabilities.as_mut().unwrap();
+        for feature in capabilities.providers.iter_mut().flat_map(|provider| &mut provider.features)
+        {
+            if feature.starts_with("restore.xsave.") {
+                "restore.xsave.1-1".clone_into(feature);
+            }
+        }
+        nodes.update_status(node).await.unwrap();
+        assert_fails(&bossctl, "resume agent", "XSAVE size").await;
         run(&cluster, "cordon node-1").await;
-        annotate(required).await;
+        cluster.start_node(0);
         run(&cluster, "uncordon node-2").await;
         // The first attempts may still see that no node fits.
         let fails_to_restore = async || {
