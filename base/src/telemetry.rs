@@ -22,6 +22,8 @@ const START_BUCKETS: [f64; 16] = [
     0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0,
     300.0,
 ];
+/// The bucket boundaries of the time in the scheduler's queue.
+const QUEUE_BUCKETS: [f64; 10] = [0.01, 0.1, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3_600.0, 14_400.0];
 /// The bucket boundaries of all other histograms: powers of four.
 const COUNT_BUCKETS: [f64; 9] = [1.0, 4.0, 16.0, 64.0, 256.0, 1_024.0, 4_096.0, 16_384.0, 65_536.0];
 /// The name suffix of time histograms.
@@ -111,6 +113,10 @@ pub fn init_metrics() -> Result<Metrics, Error> {
         .and_then(|builder| {
             let name = crate::metric_definitions::node::START_PHASE_SECONDS;
             builder.set_buckets_for_metric(Matcher::Full(name.to_owned()), &START_BUCKETS)
+        })
+        .and_then(|builder| {
+            let name = crate::metric_definitions::server::POD_QUEUE_WAIT_SECONDS;
+            builder.set_buckets_for_metric(Matcher::Full(name.to_owned()), &QUEUE_BUCKETS)
         })
         .map_err(Error::Metrics)?;
     builder.install_recorder().map(Metrics).map_err(Error::Metrics)

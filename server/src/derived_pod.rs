@@ -26,6 +26,7 @@ const DROPPED_BY_FORKS: &[&str] = &[
     BOX_ID,
     RESET_ID,
     boss_proto::recovery::FIRST_SANDBOX_ID,
+    boss_proto::queue::GROUP,
     annotations::PUBLIC_PORTS,
     annotations::REMOVE_WHEN_STOPPED,
     lifetime::RECREATED_FOR,
@@ -84,6 +85,7 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     let spec = pod.spec.get_or_insert_default();
     let node = std::mem::take(&mut spec.node_name);
     spec.run_state.clear();
+    spec.queue.take_if(|request| request.resume || derivation == Derivation::Fork);
     spec.ephemeral_containers.clear();
     // The value of its priority class may have changed.
     spec.priority = None;

@@ -9,6 +9,7 @@ mod leader_contact;
 mod list;
 mod pages;
 mod placement;
+mod queue;
 mod token;
 mod watch;
 mod watch_limits;
@@ -87,6 +88,7 @@ struct ReadsState {
     authenticator: Authenticator,
     sealer: Sealer,
     pages: Pages,
+    queue: queue::QueueCache,
     contact: LeaderContact,
     watches: OpenWatches,
     departures: Departures,
@@ -108,6 +110,7 @@ impl Reads {
             authenticator,
             sealer,
             pages: Pages::new(clock.clone()),
+            queue: queue::QueueCache::new(clock.clone()),
             contact: LeaderContact::new(clock),
             watches: OpenWatches::default(),
             departures: Departures::default(),

@@ -5,6 +5,7 @@
 //! restart recounts and gets the same result.
 
 mod extended;
+mod forecast;
 mod measure;
 mod resources;
 mod shared;
@@ -20,11 +21,14 @@ use boss_proto::{
 };
 use rpds::HashTrieMapSync;
 
-pub use self::resources::{QuotaResource, UnknownQuotaResource};
 use self::{
     extended::ExtendedUsage,
     measure::{Measure, has_same_usage, measure, missing_field},
     shared::SharedData,
+};
+pub use self::{
+    forecast::QuotaForecast,
+    resources::{QuotaResource, UnknownQuotaResource},
 };
 use super::{
     outcome::Rejection,

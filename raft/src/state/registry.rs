@@ -325,7 +325,6 @@ impl Registry {
         self.ledger.with_status(record)
     }
 
-    #[cfg(test)]
     pub(super) fn ledger(&self) -> &QuotaLedger {
         &self.ledger
     }

@@ -45,6 +45,12 @@ pub struct PodSummary {
     pub is_terminating: bool,
     /// Whether it has scheduling gates.
     pub is_gated: bool,
+    /// When it entered the queue, if it has `spec.queue`.
+    pub queued_ms: Option<u64>,
+    /// `spec.queue.resume`.
+    pub awaits_resume: bool,
+    /// `spec.hibernation.onPreemption`.
+    pub hibernates_on_preemption: bool,
     /// `metadata.labels`.
     pub labels: PackedLabels,
     /// The first owner that is marked as its controller.
@@ -122,6 +128,7 @@ impl PodSummary {
             containers.iter().any(|container| container.restart_count > 0)
         };
         let network = spec.and_then(|spec| spec.network.as_ref());
+        let request = boss_proto::queue::request(pod);
         Some(Self {
             uid: Uid::new(&*metadata.uid),
             node: spec
@@ -132,6 +139,11 @@ impl PodSummary {
             phase: PodPhase::of(pod),
             is_terminating: metadata.deletion_timestamp.is_some(),
             is_gated: spec.is_some_and(|spec| !spec.scheduling_gates.is_empty()),
+            queued_ms: request.map(|request| request.created_at.as_ref().map_or(0, unix_ms)),
+            awaits_resume: request.is_some_and(|request| request.resume),
+            hibernates_on_preemption: spec
+                .and_then(|spec| spec.hibernation.as_ref())
+                .is_some_and(|policy| policy.on_preemption),
             labels: PackedLabels::new(&metadata.labels),
             controller: controller.map(|owner| Controller {
                 kind: owner.kind.parse().ok(),
@@ -161,7 +173,10 @@ impl PodSummary {
             uses_hibernation: uses_hibernation(pod),
             uses_default_account: spec
                 .is_some_and(|spec| spec.service_account_name == DEFAULT_SERVICE_ACCOUNT),
-            uses_snapshot: spec.is_some_and(|spec| snapshots::used_by(spec).next().is_some()),
+            uses_snapshot: spec.is_some_and(|spec| {
+                let mut mounted = boss_proto::storage_snapshots::mounted_by(spec);
+                snapshots::used_by(spec).next().or_else(|| mounted.next()).is_some()
+            }),
             is_claimed: annotation(CLAIM_ANNOTATION).is_some(),
             is_counted: annotation(COUNTED_BY_JOB).is_some(),
             has_job_finalizer: metadata

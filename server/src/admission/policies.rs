@@ -317,12 +317,14 @@ fn is_spec_unchanged(old: Option<&Object>, pod: &Pod) -> bool {
             new.run_state.clone()
         }
     };
+    let queues_start = new.queue.is_some() && RunState::of(old) == Ok(RunState::Stopped);
     *old == PodSpec {
         run_state,
         active_deadline_seconds: old.active_deadline_seconds,
         expiry: old.expiry.clone(),
         idle: old.idle.clone(),
         hibernation: old.hibernation.clone(),
+        queue: if queues_start { new.queue.clone() } else { old.queue.clone() },
         ..new.clone()
     }
 }

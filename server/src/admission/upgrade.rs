@@ -29,6 +29,7 @@ impl AdmissionContext<'_> {
         if version >= ApplyVersion::WITH_ALL_FIELDS {
             return Ok(());
         }
+        super::queue::drop_if_unsupported(version, object);
         // Older servers let every lease expire.
         if let Some(Body::Lease(lease)) = &mut object.body {
             lease.spec.get_or_insert_default().persistent &=
@@ -93,6 +94,9 @@ pub(crate) fn check_before_forwarding(
     if version >= ApplyVersion::WITH_ALL_FIELDS || identity.node().is_some() {
         return Ok(());
     }
+    if matches!(write, Write::Patch(request) if request.resize) {
+        super::resize::check_version(version)?;
+    }
     if version < ApplyVersion::WITH_LARGE_OBJECTS
         && matches!(write, Write::Patch(request) if request.kubernetes.is_some())
     {
@@ -100,7 +104,10 @@ pub(crate) fn check_before_forwarding(
             feature: "patches of the Kubernetes form".to_owned(),
         });
     }
-    objects_of(write).into_iter().try_for_each(|object| reject_newer_fields(version, object))
+    objects_of(write).into_iter().cloned().try_for_each(|mut object| {
+        super::queue::drop_if_unsupported(version, &mut object);
+        reject_newer_fields(version, &object)
+    })
 }
 
 fn objects_of(write: &Write) -> Vec<&Object> {

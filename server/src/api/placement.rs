@@ -1,14 +1,14 @@
-//! The services that explain why a pod is on its node or fits none, and that list the sandbox
-//! classes.
+//! The services that explain why a pod is on its node or fits none, and that list the queue and
+//! the sandbox classes.
 
 use boss_proto::{
     ids::NodeName,
     key::Key,
     kind::Kind,
     v1::{
-        ExplainPlacementRequest, ExplainPlacementResponse, ListSandboxClassesRequest,
-        ListSandboxClassesResponse, NodeVerdict, PlacementTerms, PodReference,
-        placement_server::Placement, sandbox_classes_server::SandboxClasses,
+        ExplainPlacementRequest, ExplainPlacementResponse, ListQueueRequest, ListQueueResponse,
+        ListSandboxClassesRequest, ListSandboxClassesResponse, NodeVerdict, PlacementTerms,
+        PodReference, placement_server::Placement, sandbox_classes_server::SandboxClasses,
     },
 };
 use tonic::{Request, Response, Status};
@@ -100,6 +100,14 @@ fn millis(us: u64) -> f64 {
 
 #[tonic::async_trait]
 impl Placement for PlacementService {
+    async fn list_queue(
+        &self,
+        request: Request<ListQueueRequest>,
+    ) -> Result<Response<ListQueueResponse>, Status> {
+        let identity = Identity::from_request(&request)?;
+        Ok(Response::new(self.reads.list_queue(&identity, request.get_ref()).await?))
+    }
+
     async fn explain(
         &self,
         request: Request<ExplainPlacementRequest>,

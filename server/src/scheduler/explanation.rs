@@ -60,6 +60,13 @@ pub fn explain(view: &View, pod: &Arc<Record>) -> Explanation {
             ..Explanation::default()
         };
     }
+    if let Err(rejection) = boss_raft::state::quota::QuotaForecast::new(view).check(pod) {
+        return Explanation {
+            summary: format!("it waits in the queue: {rejection}"),
+            remedies: vec!["wait for other pods to end, or raise the quota".to_owned()],
+            ..Explanation::default()
+        };
+    }
     let mut cluster = Cluster::from_view(view);
     cluster.remove_pod(&pod.key);
     let mut verdicts = verdicts(&mut cluster, pod);

@@ -2,6 +2,7 @@
 //! the least disruption, by the criteria of Kubernetes. Deletes nothing itself.
 
 mod budgets;
+mod reclaim;
 
 use std::{
     cmp::Reverse,
@@ -16,6 +17,7 @@ use boss_raft::state::{
     feasible::{Rejected, ResourceAmounts},
 };
 
+pub(super) use self::reclaim::{may_reclaim, reclaim};
 use super::{
     Cluster, Evaluator, NoFit,
     cluster::{AssignedPod, priority_of},
@@ -35,11 +37,16 @@ pub struct Preemption {
     /// The pods that still have to be deleted. Empty if the pods that are already terminating free
     /// enough.
     pub victims: Vec<Arc<Record>>,
+    /// Whether the victims return borrowed capacity, rather than yield to a higher priority.
+    pub is_reclaim: bool,
 }
 
 impl fmt::Display for Preemption {
     /// The text stays the same during the preemption, so that the status is not rewritten.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_reclaim {
+            return write!(f, "reclaiming borrowed capacity on node {}", self.node);
+        }
         write!(f, "preempting pods of lower priority on node {}", self.node)
     }
 }
@@ -151,7 +158,7 @@ impl Simulation<'_> {
             .into_iter()
             .chain(reprievable)
             .for_each(|assigned| self.cluster.insert_pod(assigned));
-        Some(Preemption { node, provider: provider?, victims })
+        Some(Preemption { node, provider: provider?, victims, is_reclaim: false })
     }
 
     /// Returns a provider that could run the pod on the node in the current model.

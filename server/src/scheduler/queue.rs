@@ -3,20 +3,23 @@
 //! so that a full cluster costs one evaluation per shape, not per pod.
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
 use boss_proto::{
     features::{features_of, operations_of},
     key::Key,
+    snapshots,
     v1::{NodeAffinity, PodSpec},
 };
 use boss_raft::state::Record;
 use prost::Message;
 
-use super::cluster::priority_of;
+use super::{
+    order::{Operation, Rank},
+    shares::Shares,
+};
 
 /// The number of pods of one shape that are retried at once. The next batch is retried only if this
 /// batch is scheduled, and parked pods keep their recorded reason. Otherwise each pod that exits in
@@ -26,6 +29,9 @@ const WAKE_BATCH_MAX: usize = 128;
 /// The inputs that decide where a pod fits. Equal for pods of one template.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Signature {
+    namespace: String,
+    /// For a pod with `spec.queue`: its operation, and the names of its snapshots and its group.
+    request: Option<(Operation, Vec<String>)>,
     /// The encoded scheduling-relevant part of the spec.
     shape: Vec<u8>,
     scope: Scope,
@@ -46,11 +52,16 @@ impl Signature {
     /// Returns a pod's signature, which depends on what it needs and not on what it runs.
     #[must_use]
     pub fn for_pod(pod: &Record) -> Self {
+        let namespace = pod.key.namespace.clone();
         let Some(spec) = pod.pod().and_then(|pod| pod.spec.as_ref()) else {
-            return Self { shape: Vec::new(), scope: Scope::All };
+            return Self { namespace, request: None, shape: Vec::new(), scope: Scope::All };
         };
+        let group = pod.metadata().labels.get(boss_proto::queue::GROUP).cloned();
+        let request = Operation::of(pod).map(|operation| {
+            (operation, snapshots::used_by(spec).map(str::to_owned).chain(group).collect())
+        });
         let scope = if depends_on_other_pods(spec) { Scope::labelled(pod) } else { Scope::All };
-        Self { shape: shape_of(spec), scope }
+        Self { namespace, request, shape: shape_of(spec), scope }
     }
 
     /// Narrows the signature to pods with the same namespace and labels.
@@ -71,7 +82,7 @@ impl Signature {
             Scope::All | Scope::One(_) => true,
             labelled => *labelled == Scope::labelled(pod),
         };
-        self.shape == current.shape && is_same
+        self.shape == current.shape && self.request == current.request && is_same
     }
 }
 
@@ -88,6 +99,8 @@ pub(super) fn shape_of(spec: &PodSpec) -> Vec<u8> {
     shape.exec_env.clear();
     shape.hostname.clear();
     shape.expiry = None;
+    // Only queued pods wait for measured memory.
+    shape.queue = shape.queue.map(|_| Default::default());
     shape.termination_grace_period_seconds = None;
     for container in &mut shape.containers {
         let resources = container.resources.take();
@@ -120,17 +133,25 @@ pub(super) fn depends_on_other_pods(spec: &PodSpec) -> bool {
 struct UnschedulablePods {
     message: Arc<str>,
     /// Undecoded copies of the pods.
-    pods: BTreeMap<Key, Arc<Record>>,
+    pods: BTreeMap<Rank, Arc<Record>>,
 }
 
-/// The queue of unbound pods. Each is either ready or parked.
+/// A pod that is ready to be tried.
+#[derive(Debug)]
+struct ReadyPod {
+    record: Arc<Record>,
+    /// The shape from which it was unparked, whose next pod follows it.
+    unparked_from: Option<Signature>,
+}
+
+/// The queue of waiting pods. Each is either ready or parked.
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// The ready pods, highest priority first, and in arrival order within a priority.
-    ready: BTreeMap<Reverse<i32>, VecDeque<Key>>,
-    waiting: HashMap<Key, Arc<Record>>,
+    /// The order of the ready pods of each namespace.
+    ready: BTreeMap<String, BTreeMap<Rank, Key>>,
+    waiting: HashMap<Key, ReadyPod>,
     parked: BTreeMap<Signature, UnschedulablePods>,
-    parked_signatures: HashMap<Key, Signature>,
+    parked_signatures: HashMap<Key, (Signature, Rank)>,
     /// Parked shapes whose verdict may be out of date.
     woken: BTreeSet<Signature>,
 }
@@ -145,44 +166,47 @@ pub struct QueuedPod {
 }
 
 impl Queue {
-    /// Adds or updates an unbound pod, and queues it behind the pods that are already ready.
+    /// Adds or updates a waiting pod.
     pub fn push(&mut self, record: Arc<Record>) {
-        let key = record.key.clone();
-        if let Some(parked_signatures) = self.parked_signatures.get(&key) {
-            // A change to the status or to irrelevant labels cannot make the pod fit.
-            if parked_signatures.applies_to(&Signature::for_pod(&record), &record) {
-                self.refresh(record);
-                return;
-            }
+        // A change to the status or to irrelevant labels cannot make the pod fit.
+        if let Some((signature, rank)) = self.parked_signatures.get(&record.key)
+            && *rank == Rank::of(&record)
+            && signature.applies_to(&Signature::for_pod(&record), &record)
+            && let Some(parked) = self.parked.get_mut(signature)
+        {
+            parked.pods.insert(rank.clone(), Arc::new(Record::clone(&record)));
+            return;
         }
-        self.remove(&key);
-        self.make_ready(record);
+        self.remove(&record.key);
+        self.make_ready(record, None);
     }
 
-    fn make_ready(&mut self, record: Arc<Record>) {
+    fn make_ready(&mut self, record: Arc<Record>, unparked_from: Option<Signature>) {
         let key = record.key.clone();
-        self.ready.entry(Reverse(priority_of(&record))).or_default().push_back(key.clone());
-        self.waiting.insert(key, record);
+        self.ready.entry(key.namespace.clone()).or_default().insert(Rank::of(&record), key.clone());
+        self.waiting.insert(key, ReadyPod { record, unparked_from });
     }
 
-    fn refresh(&mut self, record: Arc<Record>) {
-        let parked = self
-            .parked_signatures
-            .get(&record.key)
-            .and_then(|signature| self.parked.get_mut(signature));
-        if let Some(parked) = parked {
-            parked.pods.insert(record.key.clone(), Arc::new(Record::clone(&record)));
+    fn take_ready(&mut self, key: &Key) -> Option<Arc<Record>> {
+        let ReadyPod { record, unparked_from } = self.waiting.remove(key)?;
+        let ready = self.ready.get_mut(&key.namespace)?;
+        ready.remove(&Rank::of(&record));
+        if ready.is_empty() {
+            self.ready.remove(&key.namespace);
         }
+        if let Some(signature) = unparked_from.filter(|signature| self.woken.contains(signature)) {
+            self.unpark(&signature, 1);
+        }
+        Some(record)
     }
 
     /// Removes a pod that is bound, terminal or deleted.
     pub fn remove(&mut self, key: &Key) {
-        // Its entry in `ready` is skipped lazily; `waiting` is authoritative.
-        self.waiting.remove(key);
-        if let Some(signature) = self.parked_signatures.remove(key)
+        self.take_ready(key);
+        if let Some((signature, rank)) = self.parked_signatures.remove(key)
             && let Some(parked) = self.parked.get_mut(&signature)
         {
-            parked.pods.remove(key);
+            parked.pods.remove(&rank);
             if parked.pods.is_empty() {
                 self.parked.remove(&signature);
                 self.woken.remove(&signature);
@@ -191,21 +215,11 @@ impl Queue {
     }
 
     /// Removes and returns the next pod to place.
-    pub fn pop(&mut self) -> Option<QueuedPod> {
-        for signature in self.woken.clone() {
-            self.unpark(&signature, 1);
-        }
-        while let Some(mut first) = self.ready.first_entry() {
-            let Some(key) = first.get_mut().pop_front() else {
-                first.remove();
-                continue;
-            };
-            if let Some(record) = self.waiting.remove(&key) {
-                let signature = Signature::for_pod(&record);
-                return Some(QueuedPod { record, signature });
-            }
-        }
-        None
+    pub(super) fn pop(&mut self, shares: &Shares) -> Option<QueuedPod> {
+        let heads = self.ready.values().filter_map(BTreeMap::first_key_value);
+        let (_, key) = heads.min_by_key(|&(rank, key)| rank.in_cluster(&key.namespace, shares))?;
+        let record = self.take_ready(&key.clone())?;
+        Some(QueuedPod { signature: Signature::for_pod(&record), record })
     }
 
     /// Returns why pods of this shape fit nowhere, if that is known and still valid.
@@ -226,8 +240,9 @@ impl Queue {
         });
         parked.message = message;
         self.woken.remove(&signature);
-        self.parked_signatures.insert(record.key.clone(), signature);
-        parked.pods.insert(record.key.clone(), Arc::new(Record::clone(&record)));
+        let rank = Rank::of(&record);
+        self.parked_signatures.insert(record.key.clone(), (signature, rank.clone()));
+        parked.pods.insert(rank, Arc::new(Record::clone(&record)));
     }
 
     /// Wakes the parked shapes for which the predicate returns true. It is called with one pod of
@@ -241,16 +256,23 @@ impl Queue {
         self.wake_if(|signature, pod| signature.scope != Scope::All && may_fit(pod));
     }
 
+    /// Wakes the shapes of the pods that have `spec.queue`.
+    pub(super) fn wake_queued(&mut self) {
+        self.wake_if(|signature, _| signature.request.is_some());
+    }
+
     fn wake_if(&mut self, may_fit: impl Fn(&Signature, &Record) -> bool) {
         let is_woken = |(signature, parked): &(&Signature, &UnschedulablePods)| {
-            parked.pods.values().next().is_some_and(|pod| may_fit(signature, pod))
+            !self.woken.contains(*signature)
+                && parked.pods.values().next().is_some_and(|pod| may_fit(signature, pod))
         };
         let woken: Vec<_> =
             self.parked.iter().filter(is_woken).map(|(signature, _)| signature.clone()).collect();
         for signature in woken {
-            if self.woken.insert(signature.clone()) {
-                self.unpark(&signature, WAKE_BATCH_MAX);
-            }
+            // Pods with `spec.queue` have no reason in their status that a batch would update.
+            let count = if signature.request.is_some() { 1 } else { WAKE_BATCH_MAX };
+            self.woken.insert(signature.clone());
+            self.unpark(&signature, count);
         }
     }
 
@@ -262,16 +284,16 @@ impl Queue {
             self.parked.remove(signature);
             self.woken.remove(signature);
         }
-        for (key, record) in first {
-            self.parked_signatures.remove(&key);
-            self.make_ready(record);
+        for (_, record) in first {
+            self.parked_signatures.remove(&record.key);
+            self.make_ready(record, Some(signature.clone()));
         }
     }
 
-    /// Whether [`Self::pop`] has nothing to return.
+    /// Whether no pod is ready.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.woken.is_empty()
+        self.waiting.is_empty()
     }
 
     /// Returns the numbers of ready and of parked pods.
@@ -291,7 +313,7 @@ mod tests {
     }
 
     fn park_next(queue: &mut Queue) {
-        let queued = queue.pop().expect("a pod is ready");
+        let queued = queue.pop(&Shares::default()).expect("a pod is ready");
         queue.park(queued, Arc::from("full"));
     }
 
@@ -302,9 +324,9 @@ mod tests {
         queue.push(pod("b", spec("cpu=4"), "", ""));
         queue.push(pod("c", spec("cpu=1"), "", ""));
         park_next(&mut queue);
-        let second = queue.pop().expect("b waits");
+        let second = queue.pop(&Shares::default()).expect("b waits");
         assert!(queue.verdict(&second.signature).is_some());
-        let third = queue.pop().expect("c waits");
+        let third = queue.pop(&Shares::default()).expect("c waits");
         assert!(queue.verdict(&third.signature).is_none());
     }
 
@@ -316,8 +338,8 @@ mod tests {
         park_next(&mut queue);
         park_next(&mut queue);
         queue.wake(|woken| woken.key == key("b"));
-        assert_eq!(queue.pop().expect("b was woken").record.key, key("b"));
-        assert!(queue.pop().is_none());
+        assert_eq!(queue.pop(&Shares::default()).expect("b was woken").record.key, key("b"));
+        assert!(queue.pop(&Shares::default()).is_none());
         assert_eq!(queue.len(), (0, 1));
     }
 
@@ -331,7 +353,7 @@ mod tests {
         let mut retry = |room: usize| {
             queue.wake(|_| true);
             let mut count = 0;
-            while let Some(waiting) = queue.pop() {
+            while let Some(waiting) = queue.pop(&Shares::default()) {
                 count += 1;
                 assert_eq!(queue.verdict(&waiting.signature).is_some(), count > room + 1);
                 if count > room {
@@ -351,9 +373,9 @@ mod tests {
         queue.push(pod("a", spec("cpu=4"), "", ""));
         park_next(&mut queue);
         queue.push(pod("a", spec("cpu=4"), "", "Pending"));
-        assert!(queue.pop().is_none());
+        assert!(queue.pop(&Shares::default()).is_none());
         queue.push(pod("a", spec("cpu=2"), "", "Pending"));
-        assert!(queue.pop().is_some(), "a changed shape is retried");
+        assert!(queue.pop(&Shares::default()).is_some(), "a changed shape is retried");
     }
 
     #[test]
@@ -362,7 +384,8 @@ mod tests {
         for (name, priority) in [("a", None), ("b", Some(5)), ("c", Some(-1)), ("d", Some(5))] {
             queue.push(pod(name, PodSpec { priority, ..spec("cpu=1") }, "", ""));
         }
-        let names = std::iter::from_fn(|| Some(queue.pop()?.record.key.name.clone()));
+        let names =
+            std::iter::from_fn(|| Some(queue.pop(&Shares::default())?.record.key.name.clone()));
         assert_eq!(names.collect::<Vec<_>>(), ["b", "d", "a", "c"]);
     }
 
@@ -370,12 +393,12 @@ mod tests {
     fn a_verdict_for_one_pod_does_not_apply_to_its_shape() {
         let mut queue = Queue::default();
         queue.push(pod("a", spec("cpu=4"), "", ""));
-        let QueuedPod { record, signature } = queue.pop().unwrap();
+        let QueuedPod { record, signature } = queue.pop(&Shares::default()).unwrap();
         let single_pod = signature.clone().for_single_pod(&record);
         queue.park(QueuedPod { record: record.clone(), signature: single_pod }, Arc::from("full"));
         assert!(queue.verdict(&signature).is_none());
         queue.push(record);
-        assert!(queue.pop().is_none(), "the pod has not changed");
+        assert!(queue.pop(&Shares::default()).is_none(), "the pod has not changed");
     }
 
     #[test]
@@ -386,7 +409,7 @@ mod tests {
         queue.remove(&key("a"));
         queue.push(pod("b", spec("cpu=4"), "", ""));
         queue.remove(&key("b"));
-        assert!(queue.pop().is_none());
+        assert!(queue.pop(&Shares::default()).is_none());
         assert_eq!(queue.len(), (0, 0));
     }
 }

@@ -2,10 +2,11 @@
 //! placements. It is updated from events and from the outcomes of its plans. Pure: it proposes
 //! nothing and never waits.
 
+mod queued;
+
 use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{
-    hibernation,
     ids::NodeName,
     key::Key,
     kind::Kind,
@@ -16,15 +17,19 @@ use boss_proto::{
 use boss_raft::state::{
     Event, EventKind, Record, View,
     feasible::{HOSTNAME_LABEL, Rejected, feasible, is_halted},
+    quota::QuotaForecast,
 };
 
+pub use self::queued::Decision;
 use super::{
     Cluster, NoFit, Placement, Preemption,
+    blocked::BlockedPods,
     cluster::priority_of,
     find_placement,
     moves::{self, Checkpoint},
+    order::{Operation, Rank, awaits_binding, awaits_resume, is_hibernation_requested},
     place, place_on,
-    preempt::preempt,
+    preempt::{preempt, reclaim},
     pressures,
     queue::{Queue, QueuedPod, Signature},
 };
@@ -38,6 +43,7 @@ const CHANGED_PODS_MAX: usize = 64;
 pub struct SchedulerState {
     cluster: Cluster,
     queue: Queue,
+    blocked: BlockedPods,
     /// Pods whose binding the registry rejected although they fit. They are retried once this state
     /// has caught up.
     postponed: HashMap<Key, Arc<Record>>,
@@ -48,6 +54,19 @@ pub struct SchedulerState {
     budgets: Vec<Arc<Record>>,
 }
 
+/// The inputs of a plan besides the scheduler's own state.
+#[derive(Clone, Copy)]
+pub struct PlanContext<'a> {
+    /// The registry, including all earlier plans.
+    pub view: &'a View,
+    /// The current time, in Unix milliseconds.
+    pub now_ms: u64,
+    /// Whether a pod's status still lacks this reason why it fits nowhere.
+    pub needs_status: fn(&Record, &str) -> bool,
+    /// Whether a pod can be hibernated now to make room for another.
+    pub can_hibernate: fn(&View, &Record) -> bool,
+}
+
 /// The scheduling decisions to commit in one log entry.
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -55,6 +74,8 @@ pub struct Plan {
     pub bound: Vec<(QueuedPod, Placement)>,
     /// Pods that fit nowhere and whose status does not report that yet.
     pub unschedulable: Vec<(QueuedPod, Arc<str>)>,
+    /// Queued pods to resume or to reject.
+    pub decided: Vec<(QueuedPod, Decision)>,
     /// Pods for which others must be preempted.
     pub preempting: Vec<(QueuedPod, Preemption)>,
 }
@@ -76,7 +97,7 @@ impl Plan {
     #[must_use]
     pub fn len(&self) -> usize {
         let victims = self.preempting.iter().map(|(_, preemption)| preemption.victims.len());
-        self.bound.len() + self.unschedulable.len() + victims.sum::<usize>()
+        self.bound.len() + self.unschedulable.len() + self.decided.len() + victims.sum::<usize>()
     }
 }
 
@@ -107,6 +128,7 @@ impl SchedulerState {
     /// Applies events about nodes, pods, claims, snapshots and namespaces, and requeues the postponed
     /// pods.
     pub fn apply_events(&mut self, events: &[Arc<Event>]) {
+        let mut has_released = false;
         for event in events {
             match event.record.key.kind {
                 Kind::Node => self.apply_node_event(event),
@@ -116,13 +138,37 @@ impl SchedulerState {
                     self.cluster.set_snapshot(&event.record.key, current);
                 }
                 Kind::Namespace => self.apply_namespace_event(event),
-                _ => self.apply_pod_event(event),
+                _ => has_released |= self.apply_pod_event(event),
             }
+        }
+        if has_released {
+            self.queue.wake_queued();
         }
         self.wake_related();
         for record in std::mem::take(&mut self.postponed).into_values() {
             self.queue.push(record);
         }
+    }
+
+    /// Records the memory that nodes have measured. Call it once a second.
+    pub fn tick_memory(
+        &mut self,
+        reports: &std::collections::BTreeMap<NodeName, boss_proto::v1::NodeMemory>,
+    ) {
+        for node in self.cluster.memory.tick(reports) {
+            self.cluster.rankings.invalidate(&node);
+        }
+    }
+
+    /// Gives another model of the cluster the measured memory of this one.
+    pub(crate) fn copy_memory_to(&self, cluster: &mut Cluster) {
+        cluster.memory.clone_from(&self.cluster.memory);
+    }
+
+    /// Whether any node has measured room for `bytes` of memory.
+    #[must_use]
+    pub fn has_free_memory(&self, bytes: u64) -> bool {
+        self.cluster.memory.has_room(bytes)
     }
 
     /// Returns the number of nodes.
@@ -138,20 +184,24 @@ impl SchedulerState {
     }
 
     /// Plans at most one log entry's worth of pending pods, and assumes their placements.
-    /// `needs_status` returns whether a pod's status still lacks the reason why it fits nowhere.
-    pub fn plan(&mut self, needs_status: impl Fn(&Record, &str) -> bool) -> Plan {
+    pub fn plan(&mut self, context: &PlanContext<'_>) -> Plan {
         let mut plan = Plan::default();
+        let mut quotas = QuotaForecast::new(context.view);
         while !plan.is_full()
-            && let Some(pending) = self.queue.pop()
+            && let Some(pending) = self.queue.pop(&self.cluster.shares)
         {
             let key = pending.record.key.clone();
             let reserved = self.cluster.unreserve(&key);
-            match self.try_place(&pending) {
-                Ok(placement) => {
-                    self.cluster.assume(pending.record.clone(), &placement);
-                    plan.bound.push((pending, placement));
+            if Operation::of(&pending.record).is_some() {
+                self.plan_queued(pending, context, &mut quotas, &mut plan);
+            } else {
+                match self.try_place(&pending, context) {
+                    Ok(placement) => {
+                        self.cluster.assume(pending.record.clone(), &placement);
+                        plan.bound.push((pending, placement));
+                    }
+                    Err(reason) => self.park(pending, reason, context.needs_status, &mut plan),
                 }
-                Err(unschedulable) => self.park(pending, unschedulable, &needs_status, &mut plan),
             }
             // If the pod was placed elsewhere or now waits for another node, its old reservation is
             // free for others.
@@ -162,7 +212,11 @@ impl SchedulerState {
         plan
     }
 
-    fn try_place(&mut self, pending: &QueuedPod) -> Result<Placement, Unschedulable> {
+    fn try_place(
+        &mut self,
+        pending: &QueuedPod,
+        context: &PlanContext<'_>,
+    ) -> Result<Placement, Unschedulable> {
         let pod = &pending.record;
         if let Some(placement) =
             node_of_restore(pod).and_then(|node| place_on(&mut self.cluster, pod, node))
@@ -173,8 +227,10 @@ impl SchedulerState {
         if let Some((message, signature)) = self.known_verdict(pending) {
             return Err(Unschedulable { message, signature, preemption: None });
         }
-        place(&mut self.cluster, pod).map_err(|no_fit| {
-            let preemption = preempt(&mut self.cluster, pod, &no_fit, &self.budgets);
+        let placement =
+            self.with_reservations(pod, context, |state| place(&mut state.cluster, pod));
+        placement.map_err(|no_fit| {
+            let preemption = self.find_victims(pod, &no_fit, context);
             let message = no_fit.message();
             let (message, signature) = match &preemption {
                 // The next pod of this shape needs its own victims, so the verdict applies to this
@@ -193,6 +249,17 @@ impl SchedulerState {
             };
             Unschedulable { message: message.into(), signature, preemption }
         })
+    }
+
+    fn find_victims(
+        &mut self,
+        pod: &Arc<Record>,
+        no_fit: &NoFit,
+        context: &PlanContext<'_>,
+    ) -> Option<Preemption> {
+        let can_hibernate = |victim: &Record| (context.can_hibernate)(context.view, victim);
+        reclaim(&mut self.cluster, pod, no_fit, &self.budgets, can_hibernate)
+            .or_else(|| preempt(&mut self.cluster, pod, no_fit, &self.budgets))
     }
 
     /// Returns the cached reason why pods like this one do not fit, if any.
@@ -219,8 +286,13 @@ impl SchedulerState {
         if needs_status(&pending.record, &message) {
             plan.unschedulable.push((pending.clone(), message));
         }
-        let Some(preemption) = preemption else { return };
-        let Preemption { node, provider, victims } = &preemption;
+        if let Some(preemption) = preemption {
+            self.start_preemption(pending, preemption, plan);
+        }
+    }
+
+    fn start_preemption(&mut self, pending: QueuedPod, preemption: Preemption, plan: &mut Plan) {
+        let Preemption { node, provider, victims, .. } = &preemption;
         self.cluster.reserve(pending.record.clone(), node.clone(), provider.clone());
         victims.iter().for_each(|victim| self.cluster.mark_preempted(victim.key.clone()));
         if !victims.is_empty() {
@@ -235,7 +307,9 @@ impl SchedulerState {
         if !comes_first || pod.bound_to().is_some() || self.cluster.node_of(&pod.key).is_some() {
             return None;
         }
-        if pod.is_pod_matching(|pod| pod.is_gated) {
+        let would_overtake = self.blocked.has_earlier(pod, &self.cluster.shares)
+            || (Operation::of(pod).is_some() && self.blocked.has_namespace(&pod.key.namespace));
+        if would_overtake || pod.is_pod_matching(|pod| pod.is_gated) {
             return None;
         }
         if self.queue.len().1 > 0 && self.queue.verdict(&Signature::for_pod(pod)).is_some() {
@@ -358,12 +432,22 @@ impl SchedulerState {
     /// Handles a namespace event, because affinity terms can select namespaces by label.
     fn apply_namespace_event(&mut self, event: &Event) {
         let current = (event.kind != EventKind::Deleted).then(|| event.record.clone());
+        self.cluster.shares.set_namespace(&event.record.key.name, current.as_deref());
         self.cluster.affinity.set_namespace(&event.record.key.name, current);
         self.queue.wake_related(|_| true);
     }
 
-    fn apply_pod_event(&mut self, event: &Event) {
+    /// Returns whether the pod may have released resources of a node or of a quota.
+    fn apply_pod_event(&mut self, event: &Event) -> bool {
         let key = &event.record.key;
+        let before = event.previous.as_ref().unwrap_or(&event.record);
+        let has_left_queue = Operation::of(before).is_some()
+            && (event.kind == EventKind::Deleted
+                || !(awaits_binding(&event.record) || awaits_resume(&event.record))
+                || Rank::of(before) != Rank::of(&event.record));
+        if has_left_queue {
+            self.unblock(before);
+        }
         // Pods that are not parked will see this change when they are evaluated.
         if self.queue.len().1 > 0 && affects_other_pods(event) {
             self.changed_pods.extend(event.previous.clone());
@@ -378,6 +462,7 @@ impl SchedulerState {
         } else {
             self.set_pod(&event.record)
         };
+        let has_released = freed.is_some() || event.kind == EventKind::Deleted;
         if let Some(node) = freed {
             self.wake_for(&node);
         }
@@ -387,6 +472,7 @@ impl SchedulerState {
         {
             self.wake_for(&node);
         }
+        has_released
     }
 
     /// Wakes the pods that now fit on this node, and those that may fit after preempting
@@ -417,12 +503,12 @@ impl SchedulerState {
 
     fn set_pod(&mut self, record: &Arc<Record>) -> Option<NodeName> {
         let key = &record.key;
-        let is_pending = record.is_pod_matching(|pod| {
-            pod.node.is_none() && !pod.is_gated && !pod.is_terminating && !pod.phase.is_terminal()
-        }) && !is_hibernation_requested(record);
         self.postponed.remove(key);
         let mut freed = None;
-        if !is_pending {
+        if awaits_resume(record) {
+            freed = self.cluster.set_pod(record.clone());
+            self.queue.push(record.clone());
+        } else if !awaits_binding(record) {
             self.queue.remove(key);
             let reserved = self.cluster.unreserve(key);
             freed = self.cluster.set_pod(record.clone()).or(reserved);
@@ -443,11 +529,6 @@ impl SchedulerState {
         self.cluster.remove_pod(&pod.key);
         self.queue.push(pod.clone());
     }
-}
-
-fn is_hibernation_requested(record: &Record) -> bool {
-    record.is_pod_matching(|pod| pod.uses_hibernation)
-        && record.inspect_pod(|pod| Some(hibernation::is_requested(pod))) == Some(true)
 }
 
 /// Whether a pod that was to hibernate has done so, or runs again.
@@ -536,8 +617,18 @@ mod tests {
         state
     }
 
+    fn next_plan(state: &mut SchedulerState) -> Plan {
+        let view = &View::default();
+        state.plan(&PlanContext {
+            view,
+            now_ms: 0,
+            needs_status: |_, _| true,
+            can_hibernate: |_, _| true,
+        })
+    }
+
     fn planned_names(state: &mut SchedulerState) -> Vec<String> {
-        let plan = state.plan(|_, _| true);
+        let plan = next_plan(state);
         plan.bound.iter().map(|(waiting, _)| waiting.record.key.name.clone()).collect()
     }
 
@@ -588,13 +679,13 @@ mod tests {
         let victim = pod_with_priority("low", "cpu=2", 0, "n1");
         state.set_pod(&victim);
         state.set_pod(&pod_with_priority("high", "cpu=2", 10, ""));
-        let plan = state.plan(|_, _| true);
+        let plan = next_plan(&mut state);
         assert_eq!((plan.bound.len(), victim_names(&plan)), (0, vec!["low".to_owned()]));
         assert!(plan.unschedulable[0].1.ends_with("preempting pods of lower priority on node n1"));
         // A second pod finds no further victims, and no pod gets the resources reserved for the
         // first.
         state.set_pod(&pod_with_priority("next", "cpu=1", 5, ""));
-        assert_eq!(victim_names(&state.plan(|_, _| true)), [""; 0]);
+        assert_eq!(victim_names(&next_plan(&mut state)), [""; 0]);
         state.apply_events(&[event(&victim, EventKind::Deleted)]);
         assert!(state.place_new(&pod_with_priority("new", "cpu=1", 0, "")).is_none());
         assert_eq!(planned_names(&mut state), ["high"]);
@@ -610,7 +701,7 @@ mod tests {
         for name in ["x", "y", "z"] {
             state.set_pod(&pod_with_priority(name, "cpu=2", 10, ""));
         }
-        let plan = state.plan(|_, _| true);
+        let plan = next_plan(&mut state);
         assert_eq!(victim_names(&plan), ["a", "b", "c"]);
         assert_eq!(plan.preempting.len(), 2, "no victims are left for the third pod");
     }
@@ -620,12 +711,12 @@ mod tests {
         let mut state = state_with(&["n1 cpu=2"]);
         state.set_pod(&pod_with_priority("low", "cpu=2", 0, "n1"));
         state.set_pod(&pod_with_priority("high", "cpu=2", 10, ""));
-        let mut plan = state.plan(|_, _| true);
+        let mut plan = next_plan(&mut state);
         let (waiting, preemption) = plan.preempting.remove(0);
         state.cancel_preemption(&preemption.victims[0].key, waiting);
         assert!(state.has_postponed());
         state.apply_events(&[]);
-        assert_eq!(victim_names(&state.plan(|_, _| true)), ["low"]);
+        assert_eq!(victim_names(&next_plan(&mut state)), ["low"]);
     }
 
     #[test]

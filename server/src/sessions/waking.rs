@@ -142,6 +142,10 @@ impl Sessions {
                     }
                 }
                 Availability::Failed(problem) => return Err(cannot_wake(&problem)),
+                // The scheduler wakes a queued pod when its turn comes.
+                Availability::Hibernated
+                    if if_hibernated == IfHibernated::Wake
+                        && boss_proto::queue::request(pod).is_some() => {}
                 Availability::Hibernated
                     if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>
                 {

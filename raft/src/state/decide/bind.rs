@@ -36,6 +36,7 @@ pub(super) fn decide(context: &OperationContext<'_>, bind: &Bind) -> DecideResul
     let claims = claims::bind(context, stored, node)?;
     let mut object = stored.object.clone();
     write_binding(context, bind, spec, provider, &mut object);
+    super::queue::admit(context, &mut object)?;
     super::failure::derive_start_failure(context.registry, &mut object);
     Ok(Verdict::Bind { pod: context.record(object)?, claims })
 }

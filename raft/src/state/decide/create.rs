@@ -45,6 +45,7 @@ pub(super) fn decide(context: &OperationContext<'_>, create: &Create) -> DecideR
         metadata.annotations.retain(|key, _| !annotations::OWNED.contains(&&**key));
     }
     set_initial_status(context, &mut object)?;
+    super::queue::enqueue(context, &mut object)?;
     qos::set_class(context.registry, &mut object);
     context.check_quota(&object)?;
     let created = context.put(object, PutKind::Written)?;

@@ -5,6 +5,8 @@ use boss_proto::{
     intent::{PodPhase, SandboxClass},
     lifetime::{self, Suspension},
     quantity::Bytes,
+    queue,
+    resize::{self, Size},
     v1::{Object, Pod, PodSpec, ResourceList, object::Body},
 };
 
@@ -37,11 +39,31 @@ pub(super) fn measure(object: &Object) -> Measure {
             }
         };
         measure.extend(amounts(charged(ResourceAmounts::requested(spec)), QuotaResource::Requests));
-        measure
-            .extend(amounts(charged(ResourceAmounts::total_limits(spec)), QuotaResource::Limits));
+        let limits = ResourceAmounts::total_limits(spec).plus(unreleased_limits(object));
+        measure.extend(amounts(charged(limits), QuotaResource::Limits));
     }
     measure.extend(measure_storage_and_ports(object));
     measure
+}
+
+/// The part of a pod's previous limits that its node has failed to take away. No status has limits
+/// before apply version 16.
+fn unreleased_limits(object: &Object) -> ResourceAmounts {
+    let Some(pod) = pod(object).filter(|pod| resize::failure(pod).is_some()) else {
+        return ResourceAmounts::default();
+    };
+    let limits = |size: Size| ResourceAmounts {
+        cpu_millis: size.cpu_limit.unwrap_or(0),
+        memory: size.memory_limit.unwrap_or(0),
+        ..ResourceAmounts::default()
+    };
+    let excess = pod.spec.iter().flat_map(|spec| {
+        resize::containers(spec).filter_map(move |container| {
+            let actual = limits(Size::actual(pod, &container.name)?);
+            Some(actual.minus(limits(Size::desired(spec, container))))
+        })
+    });
+    excess.fold(ResourceAmounts::default(), ResourceAmounts::plus)
 }
 
 /// The usage besides the requests of pods. A terminating claim still counts, because its files still
@@ -99,10 +121,10 @@ fn amounts(
         .filter(|(_, amount)| *amount > 0)
 }
 
-/// The spec of a pod that has not terminated.
+/// The spec of a pod that has been admitted and has not terminated.
 pub(super) fn active_pod_spec(object: &Object) -> Option<&PodSpec> {
     let pod = pod(object)?;
-    pod.spec.as_ref().filter(|_| !PodPhase::of(pod).is_terminal())
+    pod.spec.as_ref().filter(|spec| !PodPhase::of(pod).is_terminal() && !queue::is_unadmitted(spec))
 }
 
 /// Whether the object is a pod that is suspended on request. An idle pod counts in full, because no
@@ -119,7 +141,7 @@ fn is_hibernated(object: &Object) -> bool {
     })
 }
 
-fn pod(object: &Object) -> Option<&Pod> {
+pub(super) fn pod(object: &Object) -> Option<&Pod> {
     match &object.body {
         Some(Body::Pod(pod)) => Some(pod),
         _ => None,
@@ -134,6 +156,7 @@ pub(super) fn has_same_usage(before: Option<&Object>, after: Option<&Object>) ->
             active_pod_spec(before) == active_pod_spec(after)
                 && is_suspended_on_request(before) == is_suspended_on_request(after)
                 && is_hibernated(before) == is_hibernated(after)
+                && unreleased_limits(before) == unreleased_limits(after)
                 && measure_storage_and_ports(before) == measure_storage_and_ports(after)
         }
         _ => false,

@@ -103,6 +103,8 @@ impl SandboxCall<'_> {
         let mut template = template(&source, request);
         check_size(&template, request.count as usize, self.view().apply_version())?;
         let spec = template.spec.get_or_insert_default();
+        let has_queue = self.view().apply_version() >= ApplyVersion::WITH_QUEUES;
+        spec.queue = request.queue.clone().filter(|_| has_queue);
         let mut captures = Vec::new();
         for (index, container) in spec.containers.iter_mut().enumerate() {
             let name = names.snapshot(index);

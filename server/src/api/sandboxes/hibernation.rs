@@ -41,6 +41,9 @@ impl SandboxCall<'_> {
             patch["metadata"]["annotations"][AUTOMATIC] =
                 json!(hibernation::annotation(&marked, AUTOMATIC));
         }
+        if boss_proto::queue::request(&self.pod()?).is_some() {
+            patch["spec"]["queue"] = Value::Null;
+        }
         if !request.location.is_empty() {
             patch["spec"]["hibernation"] = json!({ "location": request.location });
         }

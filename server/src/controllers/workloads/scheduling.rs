@@ -1,6 +1,8 @@
 //! The scheduler's control loop: updates the scheduler state from events, commits each plan as one
 //! log entry, and records events. The placement decisions are in `scheduler`.
 
+mod requests;
+
 use std::{sync::Arc, time::Duration};
 
 use boss_base::{
@@ -9,7 +11,6 @@ use boss_base::{
     failpoints,
 };
 use boss_proto::{
-    ids::NodeName,
     intent::{PodPhase, Reason},
     key::Key,
     kind::Kind,
@@ -22,6 +23,7 @@ use boss_raft::{
 };
 use boss_trace::{Span, TraceContext};
 
+use self::requests::Requests;
 use super::disruption;
 use crate::{
     controllers::{
@@ -33,18 +35,22 @@ use crate::{
         leader::{Leader, Write},
         maintenance::node_health::reference,
     },
+    metric_definitions as metric,
     scan::scan,
     scheduler::{
-        Placement,
+        Placement, Preemption,
         cluster::priority_of,
         place_on_create::{PlaceOnCreate, schedule_span},
-        state::{Plan, SchedulerState, is_ready},
+        state::{Decision, Plan, PlanContext, SchedulerState, is_ready},
     },
 };
 
 /// The delay before retrying a pod whose binding the registry rejected although it fits. Such a
 /// rejection means that the scheduler state is stale.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How often the timeouts, Leases and quotas of queued pods are checked.
+const QUEUE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of pods named in one event.
 const EVENT_POD_NAMES_MAX: usize = 8;
@@ -71,6 +77,9 @@ struct Watches {
     namespaces: Watcher,
     /// Events received between reconciliations.
     buffered: Vec<Arc<Event>>,
+    requests: Requests,
+    /// The monotonic time at which the requests are checked next.
+    check_requests_at: Duration,
 }
 
 impl Scheduling {
@@ -93,13 +102,14 @@ impl Scheduling {
             self.watches.get_or_insert_with(|| Watches::start(&self.leader, &self.place_on_create));
         let mut buffered = std::mem::take(&mut watches.buffered);
         let view = self.leader.view();
-        let Watches { nodes, claims, snapshots, namespaces, pods, .. } = watches;
+        let Watches { nodes, claims, snapshots, namespaces, pods, requests, .. } = watches;
         for watcher in [nodes, claims, snapshots, namespaces, pods] {
             // An expired watch reports its error again in `changed`.
             while let Some(events) = watcher.take(&view).ok().filter(|events| !events.is_empty()) {
                 buffered.extend(events);
             }
         }
+        buffered.iter().for_each(|event| requests.apply_event(event));
         let nodes = self.with_state(|state| {
             state.apply_events(&buffered);
             state.node_count()
@@ -114,6 +124,26 @@ impl Scheduling {
             .iter()
             .filter_map(|event| scheduled_event(event))
             .for_each(|event| self.events.record(event));
+    }
+
+    /// Drops the abandoned requests and retries the others, if that is due.
+    async fn check_requests(&mut self) -> Result<(), Error> {
+        let now = self.clock.monotonic();
+        let Some(watches) = &mut self.watches else { return Ok(()) };
+        if watches.requests.is_empty() || now < watches.check_requests_at {
+            return Ok(());
+        }
+        watches.check_requests_at = now + QUEUE_INTERVAL;
+        let abandoned = watches.requests.abandoned(&self.leader.view(), self.clock.unix_millis());
+        let writes = abandoned.iter().map(|(pod, _)| requests::drop_request(pod)).collect();
+        for ((pod, reason), outcome) in abandoned.iter().zip(self.leader.write(writes).await?) {
+            if matches!(outcome, Outcome::Written { .. } | Outcome::Deleted { .. }) {
+                record_drop(&self.events, pod, reason, "its request was dropped from the queue");
+            }
+        }
+        self.catch_up();
+        self.with_state(SchedulerState::retry_queued);
+        Ok(())
     }
 
     /// Runs `work` on the scheduler state, which exists between `catch_up` and `reset`.
@@ -139,6 +169,7 @@ impl Controller for Scheduling {
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         self.catch_up();
+        self.check_requests().await?;
         loop {
             // Check backpressure as for a small batch: the pending pods may belong to any workload.
             if !self.with_state(|state| state.is_idle()) && !self.backpressure.allows(1) {
@@ -150,7 +181,16 @@ impl Controller for Scheduling {
                 }
                 let view = self.leader.view();
                 state.set_budgets(&view);
-                scan(&view, || state.plan(needs_status_update))
+                let context = PlanContext {
+                    view: &view,
+                    now_ms: self.clock.unix_millis(),
+                    needs_status: needs_status_update,
+                    can_hibernate: |view, victim| {
+                        view.apply_version() >= ApplyVersion::WITH_QUEUES
+                            && super::moves::hibernate_victim(view, victim).is_some()
+                    },
+                };
+                scan(&view, || state.plan(&context))
             });
             if plan.is_empty() {
                 break;
@@ -170,6 +210,8 @@ impl Controller for Scheduling {
         }
         Ok(if self.with_state(|state| state.has_postponed()) {
             NextRun::Within(RETRY_DELAY)
+        } else if self.watches.as_ref().is_some_and(|watches| !watches.requests.is_empty()) {
+            NextRun::Within(QUEUE_INTERVAL)
         } else {
             NextRun::OnChange
         })
@@ -213,6 +255,8 @@ impl Watches {
             snapshots: leader.watch(Kind::PodSnapshot, view.revision()),
             namespaces: leader.watch(Kind::Namespace, view.revision()),
             buffered: Vec::new(),
+            requests: scan(&view, || Requests::from_view(&view)),
+            check_requests_at: Duration::ZERO,
         }
     }
 
@@ -265,6 +309,13 @@ fn apply_outcomes(
             _ => {}
         }
     }
+    for ((pending, decision), outcome) in plan.decided.into_iter().zip(&mut outcomes) {
+        if !matches!(outcome, Outcome::Written { .. }) {
+            state.cancel_decision(pending);
+        } else if let Decision::Reject { reason, message } = decision {
+            record_drop(events, &pending.record, reason, &message);
+        }
+    }
     for (pending, preemption) in plan.preempting {
         let mut deleted = Vec::new();
         for (victim, outcome) in preemption.victims.iter().zip(&mut outcomes) {
@@ -278,7 +329,10 @@ fn apply_outcomes(
                 }
             }
         }
-        let new_events = preemption_events(&pending.record, &preemption.node, &deleted);
+        if preemption.is_reclaim {
+            metrics::counter!(metric::POD_QUEUE_RECLAIMED).increment(deleted.len() as u64);
+        }
+        let new_events = preemption_events(&pending.record, &preemption, &deleted);
         new_events.into_iter().for_each(|event| events.record(event));
     }
 }
@@ -296,7 +350,11 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
             with_unschedulable_status(pending.record.pod()?, message, now_ms),
         ))
     });
-    let writes: Vec<Write> = bound.chain(statuses).collect();
+    let decided = plan
+        .decided
+        .iter()
+        .map(|(pending, decision)| requests::decide(&pending.record, decision, now_ms));
+    let writes: Vec<Write> = bound.chain(statuses).chain(decided).collect();
     failpoints::reach("bind.proposing");
     let outcomes = leader.write(writes).await;
     failpoints::reach("bind.proposed");
@@ -305,8 +363,15 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
     let mut deletions = Vec::new();
     let mut hibernations = Vec::new();
     let mut is_hibernated = Vec::new();
-    for victim in plan.preempting.iter().flat_map(|(_, preemption)| &preemption.victims) {
-        let hibernation = super::moves::hibernate_victim(&leader.view(), victim);
+    let victims = plan.preempting.iter().flat_map(|(_, preemption)| {
+        preemption.victims.iter().map(|victim| (victim, preemption.is_reclaim))
+    });
+    for (victim, is_reclaim) in victims {
+        let hibernation = if is_reclaim {
+            Some(requests::reclaim(victim))
+        } else {
+            super::moves::hibernate_victim(&leader.view(), victim)
+        };
         is_hibernated.push(hibernation.is_some());
         match hibernation {
             Some(write) => hibernations.push(write),
@@ -414,8 +479,14 @@ fn unschedulable_event(record: &Record, message: &str) -> NewEvent {
     }
 }
 
+fn record_drop(events: &Recorder, pod: &Record, reason: &'static str, message: &str) {
+    metrics::counter!(metric::POD_QUEUE_DROPPED, "reason" => reason).increment(1);
+    events.record(NewEvent { reason, ..unschedulable_event(pod, message) });
+}
+
 /// Returns the events of a preemption: one for each victim, and one for the preempting pod.
-fn preemption_events(pod: &Record, node: &NodeName, victims: &[&Record]) -> Vec<NewEvent> {
+fn preemption_events(pod: &Record, preemption: &Preemption, victims: &[&Record]) -> Vec<NewEvent> {
+    let node = &preemption.node;
     let priority = priority_of(pod);
     let new_event = |object: &Record, reason, message, event_type| NewEvent {
         involved_object: reference(object),
@@ -424,6 +495,14 @@ fn preemption_events(pod: &Record, node: &NodeName, victims: &[&Record]) -> Vec<
         message,
         event_type,
     };
+    if preemption.is_reclaim {
+        // The pods belong to different tenants, so no event names another pod.
+        let message = "hibernated for a namespace below its guaranteed share";
+        let event = |victim: &&Record| {
+            new_event(victim, "Reclaimed", message.to_owned(), EventType::Warning)
+        };
+        return victims.iter().map(event).collect();
+    }
     let victim_event = |victim: &&Record| {
         let key = &pod.key;
         let victim_priority = priority_of(victim);
@@ -444,5 +523,7 @@ fn preemption_events(pod: &Record, node: &NodeName, victims: &[&Record]) -> Vec<
     events
 }
 
+#[cfg(test)]
+mod queue_tests;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,286 @@
+//! Tests the queue with the scheduler's state and the real state machine.
+
+use boss_proto::{
+    ids::Revision,
+    lifetime, manifest,
+    queue::{self, WEIGHT},
+    raft::v1::{Caller, Command, Delete, operation::Action},
+    snapshots::FORKED_FROM,
+    v1::{Expiry, Object, ObjectMeta, QueueRequest},
+};
+use boss_raft::state::{Position, State, apply, rbac::SERVERS_GROUP};
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    controllers::testing::registry_at_version,
+    scheduler::tests::{node, spec},
+};
+
+struct Simulation {
+    registry: State,
+    scheduler: SchedulerState,
+    seen: Revision,
+    now_ms: u64,
+    victims: Vec<String>,
+}
+
+fn object(text: &str) -> Object {
+    manifest::from_yaml(&format!("{{apiVersion: boss.dev/v1, {text}}}")).unwrap().remove(0)
+}
+
+/// The first letter of a pod's name is its namespace.
+fn key(name: &str) -> Key {
+    Key::new(Kind::Pod, &name[..1], name)
+}
+
+impl Simulation {
+    /// Creates one node, the namespaces a and b with these annotations, and a quota for a.
+    fn new(cpus: usize, [a, b]: [&str; 2], quota: &str) -> Self {
+        let objects = vec![
+            node(&format!("n1 cpu={cpus}")).object.clone(),
+            object(&format!("kind: Namespace, metadata: {{name: a, annotations: {{{a}}}}}")),
+            object(&format!("kind: Namespace, metadata: {{name: b, annotations: {{{b}}}}}")),
+            object(&format!(
+                "kind: ResourceQuota, metadata: {{name: q, namespace: a}}, spec: {{hard: {{{quota}}}}}"
+            )),
+        ];
+        let view = registry_at_version(ApplyVersion::NEWEST.number(), objects);
+        let scheduler = SchedulerState::from_view(&view);
+        Self {
+            registry: view.to_state(),
+            scheduler,
+            seen: view.revision(),
+            now_ms: 1 << 40,
+            victims: Vec::new(),
+        }
+    }
+
+    fn write(&mut self, write: Write) -> Outcome {
+        self.now_ms += 1;
+        let caller = Caller { groups: vec![SERVERS_GROUP.to_owned()], ..Caller::default() };
+        let operations = vec![write.operation(caller, 1)];
+        let command = Command {
+            format: ApplyVersion::NEWEST.number(),
+            proposed_at_ms: self.now_ms,
+            operations,
+        };
+        let position = Position { term: 1, index: self.registry.applied_index() + 1 };
+        apply(&mut self.registry, position, &command).outcomes.remove(0)
+    }
+
+    fn schedule(&mut self) {
+        while self.seen < self.registry.revision() || !self.scheduler.is_idle() {
+            let view = &self.registry.view();
+            self.scheduler
+                .apply_events(&Vec::from_iter(view.history().all_after(self.seen).cloned()));
+            self.seen = view.revision();
+            let now_ms = self.now_ms;
+            let context = PlanContext {
+                view,
+                now_ms,
+                needs_status: |_, _| false,
+                can_hibernate: |_, _| true,
+            };
+            let plan = self.scheduler.plan(&context);
+            let victims = plan.preempting.iter().flat_map(|(_, preemption)| &preemption.victims);
+            self.victims.extend(victims.map(|victim| victim.key.name.clone()));
+            let bound = plan.bound.iter().map(|(pod, to)| Write::bind(binding(&pod.record, to)));
+            let decided =
+                plan.decided.iter().map(|(pod, how)| requests::decide(&pod.record, how, now_ms));
+            for write in bound.chain(decided) {
+                let outcome = self.write(write);
+                assert!(matches!(outcome, Outcome::Written { .. }), "{outcome:?}");
+            }
+        }
+    }
+
+    fn request_with(&mut self, name: &str, cpus: usize, change: impl FnOnce(&mut Pod)) -> Outcome {
+        let Key { namespace, name, .. } = key(name);
+        let metadata =
+            Some(ObjectMeta { namespace, uid: name.clone(), name, ..Default::default() });
+        let mut spec = spec(&format!("cpu={cpus}"));
+        spec.queue = Some(QueueRequest::default());
+        spec.expiry = Some(Expiry { after_seconds: 60, ..Expiry::default() });
+        let mut pod = Pod { metadata, spec: Some(spec), ..Pod::default() };
+        change(&mut pod);
+        let outcome = self.write(Write::create(pod));
+        self.schedule();
+        outcome
+    }
+
+    fn request(&mut self, names: &str, cpus: usize) {
+        for name in names.split(' ') {
+            self.request_with(name, cpus, |_| ());
+        }
+    }
+
+    fn fork(&mut self, name: &str, source: &str) {
+        let labels = [(FORKED_FROM.to_owned(), source.to_owned())].into();
+        self.request_with(name, 1, |pod| {
+            pod.metadata.as_mut().unwrap().labels = labels;
+            // Each fork has a shape of its own, as it has with its snapshot.
+            pod.spec.as_mut().unwrap().subdomain = name.to_owned();
+        });
+    }
+
+    fn finish(&mut self, name: &str) {
+        let record = self.registry.get(&key(name)).unwrap().clone();
+        let mut pod = self.pod(name);
+        pod.status.as_mut().unwrap().phase = PodPhase::Succeeded.to_string();
+        self.write(Write::status(&record, pod));
+        self.schedule();
+    }
+
+    fn pod(&self, name: &str) -> Pod {
+        self.registry.get(&key(name)).unwrap().pod().unwrap().clone()
+    }
+
+    fn running(&self) -> Vec<String> {
+        let pods = self.registry.list(Kind::Pod, None);
+        pods.filter(|pod| pod.is_pod_matching(|pod| pod.node.is_some() && !pod.phase.is_terminal()))
+            .map(|pod| pod.key.name.clone())
+            .collect()
+    }
+}
+
+/// Returns a cluster that its node limits to these CPUs, and one that a quota does.
+fn limited_to(cpus: usize) -> [Simulation; 2] {
+    [
+        Simulation::new(cpus, [""; 2], ""),
+        Simulation::new(99, [""; 2], &format!("requests.cpu: '{cpus}'")),
+    ]
+}
+
+#[test]
+fn pods_are_admitted_in_order_of_arrival_and_their_lifetimes_start_then() {
+    for mut cluster in limited_to(1) {
+        cluster.request("a3 a2 a1", 1);
+        assert_eq!(lifetime::expires_at_ms(&cluster.pod("a2").spec.unwrap()), None);
+        cluster.now_ms += 3_600_000;
+        cluster.finish("a3");
+        assert_eq!(cluster.running(), ["a2"]);
+        let spec = cluster.pod("a2").spec.unwrap();
+        assert_eq!(
+            (lifetime::expires_at_ms(&spec), spec.queue),
+            (Some(cluster.now_ms + 60_000), None)
+        );
+    }
+}
+
+#[test]
+fn apply_refuses_a_binding_beyond_the_quota() {
+    let [_, mut cluster] = limited_to(1);
+    cluster.request("a1 a2", 1);
+    let pod_uid = cluster.pod("a2").metadata.unwrap().uid;
+    let bind = Bind {
+        pod: Some(key("a2").to_proto()),
+        pod_uid,
+        node_name: "n1".into(),
+        ..Bind::default()
+    };
+    let outcome = cluster.write(Write::bind(bind));
+    assert!(matches!(outcome, Outcome::Rejected(Rejection::QuotaExceeded { .. })), "{outcome:?}");
+}
+
+#[test]
+fn a_pod_that_can_never_fit_fails_at_once() {
+    let [mut node, mut quota] = limited_to(2);
+    node.request("a1", 3);
+    assert_eq!(node.pod("a1").status.unwrap().start_failure, "Unschedulable");
+    let outcome = quota.request_with("a1", 3, |_| ());
+    assert!(matches!(outcome, Outcome::Rejected(Rejection::QuotaExceeded { .. })), "{outcome:?}");
+}
+
+#[test]
+fn small_pods_wait_for_an_earlier_large_one_until_it_runs_or_is_deleted() {
+    for is_deleted in [false, true] {
+        for mut cluster in limited_to(2) {
+            cluster.request("a1 a2", 1);
+            cluster.request("a-large", 2);
+            cluster.request("a3 a4", 1);
+            cluster.finish("a1");
+            assert_eq!(cluster.running(), ["a2"]);
+            if is_deleted {
+                let delete = Delete { key: Some(key("a-large").to_proto()), ..Delete::default() };
+                cluster.write(Action::Delete(delete).into());
+            }
+            cluster.finish("a2");
+            assert_eq!(cluster.running().join(" "), if is_deleted { "a3 a4" } else { "a-large" });
+        }
+    }
+}
+
+#[test]
+fn a_reservation_spares_a_first_pod_and_pauses_if_nothing_ends() {
+    let mut cluster = Simulation::new(3, [""; 2], "");
+    cluster.request("a1", 1);
+    cluster.request("a-large", 3);
+    cluster.request("a2 b1", 1);
+    assert_eq!(cluster.running(), ["a1", "b1"]);
+    cluster.now_ms += 30_000;
+    cluster.scheduler.retry_queued();
+    cluster.schedule();
+    assert_eq!(cluster.running(), ["a1", "a2", "b1"]);
+}
+
+#[test]
+fn forks_go_first_and_the_one_that_completes_a_deadlock_fails() {
+    for mut cluster in limited_to(2) {
+        cluster.request("a1 a2 a3", 1);
+        cluster.fork("a1-fork", "a1");
+        cluster.fork("a2-fork", "a2");
+        assert_eq!(cluster.pod("a2-fork").status.unwrap().reason, queue::DEADLOCK);
+        cluster.finish("a2");
+        assert_eq!(cluster.running(), ["a1", "a1-fork"]);
+    }
+}
+
+#[test]
+fn only_borrowed_capacity_of_pods_that_allow_it_is_reclaimed_and_only_up_to_the_guarantee() {
+    for (own, other, allowing, expected) in [(1, 2, 4, 2), (3, 2, 4, 1), (4, 2, 4, 0), (1, 3, 1, 1)]
+    {
+        let [a, b] = [own, other].map(|cpus| format!("{}: cpu={cpus}", queue::GUARANTEED));
+        let mut cluster = Simulation::new(4, [&a, &b], "");
+        for number in 0..4 {
+            cluster.request_with(&format!("a{number}"), 1, |pod| {
+                let policy = pod.spec.as_mut().unwrap().hibernation.get_or_insert_default();
+                policy.on_preemption = number < allowing;
+            });
+        }
+        cluster.request("b1 b2 b3 b4", 1);
+        cluster.scheduler.retry_queued();
+        cluster.schedule();
+        assert_eq!(cluster.victims.len(), expected, "{own} {other} {allowing}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    #[test]
+    fn shares_follow_the_weights_across_leaders_and_every_pod_runs(
+        a in 1..4_usize,
+        b in 1..4_usize,
+        failover in 0..20_usize,
+    ) {
+        let places = 2 * (a + b);
+        let annotations = [a, b].map(|weight| format!("{WEIGHT}: '{weight}'"));
+        let mut cluster = Simulation::new(places, [&annotations[0], &annotations[1]], "");
+        for team in ["a", "b"] {
+            (0..3 * places).for_each(|number| cluster.request(&format!("{team}{number}"), 1));
+        }
+        for finished in 1..=6 * places {
+            if finished == failover {
+                cluster.scheduler = SchedulerState::from_view(&cluster.registry.view());
+            }
+            cluster.finish(&cluster.running()[0]);
+            let running = cluster.running();
+            prop_assert_eq!(running.len(), places.min(6 * places - finished));
+            if finished <= 2 * places {
+                let of_b = running.iter().filter(|name| name.starts_with('b')).count();
+                prop_assert_eq!(of_b, finished.min(2 * b));
+            }
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Decides on a pod that has `spec.queue` when its turn comes: checks its quotas, and then the nodes.
+
+use std::sync::Arc;
+
+use boss_proto::{
+    hibernation,
+    ids::NodeName,
+    intent::{Pressure, Reason},
+    queue,
+};
+use boss_raft::state::{
+    Record, Rejection,
+    feasible::{Rejected, check_capacity, is_halted},
+    quota::QuotaForecast,
+};
+
+use super::{Plan, PlanContext, SchedulerState};
+use crate::scheduler::{
+    NoFit, Placement, Preemption,
+    blocked::Blocker,
+    cluster::priority_of,
+    find_placement, moves,
+    order::{Operation, Rank},
+    place,
+    preempt::may_reclaim,
+    queue::QueuedPod,
+    unsatisfiable,
+};
+
+/// A pod that has waited this long keeps waiting if its nodes disappear: they may be replaced.
+const FAIL_FAST_MS: u64 = 60_000;
+
+/// A decision on a queued pod, other than its binding.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Set its run state to Running.
+    Resume,
+    /// Wake it on another node.
+    Move {
+        /// The id of the move, which is the same for all attempts of one request.
+        id: String,
+        /// The node that has room.
+        target: NodeName,
+    },
+    /// The request can never be granted.
+    Reject {
+        /// The reason for the pod's status.
+        reason: &'static str,
+        /// The message for the pod's status.
+        message: String,
+    },
+}
+
+enum Attempt {
+    Bind(Placement),
+    Decide(Decision),
+    Wait(Blocker),
+    Preempt(Preemption),
+}
+
+impl SchedulerState {
+    pub(super) fn plan_queued(
+        &mut self,
+        mut pending: QueuedPod,
+        context: &PlanContext<'_>,
+        quotas: &mut QuotaForecast,
+        plan: &mut Plan,
+    ) {
+        if let Some((message, signature)) = self.known_verdict(&pending) {
+            return self.queue.park(QueuedPod { signature, ..pending }, message);
+        }
+        let pod = pending.record.clone();
+        let mut attempt = match quotas.check(&pod) {
+            Err(Rejection::QuotaExceeded { resource, .. }) => {
+                Attempt::Wait(Blocker::Quota(resource))
+            }
+            Ok(()) if !self.blocked.is_quota_reserved(&pod, quotas) => {
+                self.with_reservations(&pod, context, |state| state.try_nodes(&pod, context))
+            }
+            _ => Attempt::Wait(Blocker::Turn),
+        };
+        if matches!(attempt, Attempt::Wait(_)) {
+            attempt = self.rejection(&pod, context).map_or(attempt, Attempt::Decide);
+        }
+        if !matches!(attempt, Attempt::Wait(_) | Attempt::Decide(Decision::Reject { .. })) {
+            quotas.admit(&pod);
+        }
+        match attempt {
+            Attempt::Bind(placement) => {
+                self.unblock(&pod);
+                self.cluster.assume(pod, &placement);
+                plan.bound.push((pending, placement));
+            }
+            Attempt::Decide(decision) => {
+                self.unblock(&pod);
+                plan.decided.push((pending, decision));
+            }
+            Attempt::Wait(blocker) => {
+                self.blocked.insert(&pod, blocker);
+                if self.cluster.affinity.matching_anti_affinity(&pod).next().is_some() {
+                    pending.signature = pending.signature.labelled(&pod);
+                }
+                self.queue.park(pending, Arc::default());
+            }
+            Attempt::Preempt(preemption) => {
+                self.blocked.insert(&pod, Blocker::Turn);
+                let signature = pending.signature.clone().for_single_pod(&pod);
+                self.queue.park(QueuedPod { record: pod, signature }, Arc::default());
+                self.start_preemption(pending, preemption, plan);
+            }
+        }
+    }
+
+    /// Runs `place` while resources are reserved for earlier pods that do not fit yet.
+    pub(super) fn with_reservations<T>(
+        &mut self,
+        pod: &Record,
+        context: &PlanContext<'_>,
+        place: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        // Reservations bypass the cached rankings, so a pod that fits nowhere does without them.
+        let would_overtake = self.blocked.has_earlier(pod, &self.cluster.shares)
+            && (pod.bound_to().is_some() || find_placement(&mut self.cluster, pod).is_some());
+        if !would_overtake {
+            return place(self);
+        }
+        let keys = self.blocked.reserve(pod, &mut self.cluster, context.now_ms);
+        let result = place(self);
+        for key in &keys {
+            self.cluster.unreserve(key);
+        }
+        result
+    }
+
+    pub(super) fn unblock(&mut self, pod: &Record) {
+        if let Some(node) = self.blocked.remove(pod) {
+            self.wake_for(&node);
+        }
+    }
+
+    fn try_nodes(&mut self, pod: &Arc<Record>, context: &PlanContext<'_>) -> Attempt {
+        let attempt = match pod.bound_to() {
+            Some(node) => {
+                let assigned = self.cluster.take_pod(&pod.key);
+                let attempt = self.try_resume(pod, node, context);
+                assigned.into_iter().for_each(|assigned| self.cluster.insert_pod(assigned));
+                attempt
+            }
+            None => self.try_unbound(pod, context),
+        };
+        attempt.unwrap_or(Attempt::Wait(Blocker::Nodes))
+    }
+
+    fn try_unbound(&mut self, pod: &Arc<Record>, context: &PlanContext<'_>) -> Option<Attempt> {
+        match find_placement(&mut self.cluster, pod) {
+            // A pod in the bucket is bound once its run state has changed.
+            Some(placement) if Operation::of(pod) == Some(Operation::Resume) => {
+                self.cluster.reserve(pod.clone(), placement.node, placement.provider);
+                Some(Attempt::Decide(Decision::Resume))
+            }
+            Some(placement) => Some(Attempt::Bind(placement)),
+            None if self.cluster.has_lower_priority(priority_of(pod))
+                || may_reclaim(&self.cluster, pod) =>
+            {
+                let no_fit = place(&mut self.cluster, pod).err()?;
+                self.find_victims(pod, &no_fit, context).map(Attempt::Preempt)
+            }
+            None => None,
+        }
+    }
+
+    fn try_resume(
+        &mut self,
+        record: &Arc<Record>,
+        node: NodeName,
+        context: &PlanContext<'_>,
+    ) -> Option<Attempt> {
+        let pod = record.pod()?;
+        let provider = record.pod_summary()?.provider.to_string();
+        let own = self.cluster.candidate(&node)?;
+        let used = self.cluster.usage_for(record, &node, own.used);
+        let fits = check_capacity(pod.spec.as_ref()?, own.node, &used, &provider);
+        let mut reasons = fits.err().unwrap_or_default();
+        if is_halted(pod) && self.cluster.memory.forecast(&node, &own).is_short {
+            reasons.push(Rejected::Pressure { pressure: Pressure::Memory });
+        }
+        if reasons.is_empty() {
+            self.cluster.memory.count_start(&node);
+            self.cluster.reserve(record.clone(), node, provider);
+            return Some(Attempt::Decide(Decision::Resume));
+        }
+        let request = queue::request(pod)?;
+        let id = format!("queue{:x}", Rank::of(record).since_ms);
+        // A move changes inode numbers, so it needs a client that has asked for the pod.
+        let may_move = hibernation::is_hibernated(pod)
+            && (request.timeout_seconds > 0 || !request.lease_name.is_empty())
+            && hibernation::last_move(pod).is_none_or(|failed| failed.id != id);
+        if may_move && let Some(target) = moves::choose_fallback(&mut self.cluster, record) {
+            self.cluster.reserve(record.clone(), target.clone(), provider);
+            return Some(Attempt::Decide(Decision::Move { id, target }));
+        }
+        let no_fit = NoFit { rejected: vec![(node, reasons)] };
+        self.find_victims(record, &no_fit, context).map(Attempt::Preempt)
+    }
+
+    fn rejection(&self, pod: &Record, context: &PlanContext<'_>) -> Option<Decision> {
+        if self.blocked.is_known_follower(pod) {
+            return None;
+        }
+        let PlanContext { view, now_ms, .. } = *context;
+        let reason = Reason::Unschedulable.as_str();
+        if let Err(rejection) = QuotaForecast::with_only(view, &[]).check(pod) {
+            return Some(Decision::Reject { reason, message: rejection.to_string() });
+        }
+        let rank = Rank::of(pod);
+        if pod.bound_to().is_none()
+            && now_ms.saturating_sub(rank.since_ms) < FAIL_FAST_MS
+            && let Some(lacking) = unsatisfiable::exceeds_nodes(view, &self.cluster, pod, &[])
+        {
+            let message = format!("it would not fit an empty cluster either: {lacking}");
+            return Some(Decision::Reject { reason, message });
+        }
+        let message = unsatisfiable::deadlock(view, &self.cluster, pod, self.blocked.pods())?;
+        Some(Decision::Reject { reason: queue::DEADLOCK, message })
+    }
+
+    /// Retries the queued pods. Quotas and reservations change without an event for the scheduler.
+    pub fn retry_queued(&mut self) {
+        self.queue.wake_queued();
+        self.blocked.reserved_nodes().iter().for_each(|node| self.wake_for(node));
+    }
+
+    /// Records that the registry has rejected a [`Decision`], and retries the pod.
+    pub fn cancel_decision(&mut self, pending: QueuedPod) {
+        self.cluster.unreserve(&pending.record.key);
+        self.postponed.insert(pending.record.key.clone(), pending.record);
+    }
+}
