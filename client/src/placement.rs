@@ -3,6 +3,7 @@
 use boss_proto::{
     intent::NetworkMode,
     kind::Kind,
+    limits::MESSAGE_BYTES_MAX,
     object::Resource,
     v1::{
         self, ExplainPlacementRequest, ExplainPlacementResponse, ListSandboxClassesRequest,
@@ -42,6 +43,18 @@ impl Client {
             options = PageOptions { continue_token, ..PageOptions::default() };
         }
         true
+    }
+
+    /// Lists the pods that wait for a quota or for nodes, and the shares of their namespaces.
+    pub async fn list_queue(
+        &self,
+        request: v1::ListQueueRequest,
+    ) -> Result<v1::ListQueueResponse, Error> {
+        self.unary(request, |channel, request| async move {
+            let client = PlacementClient::new(channel);
+            client.max_decoding_message_size(MESSAGE_BYTES_MAX).list_queue(request).await
+        })
+        .await
     }
 
     /// Explains how each node scores for a pod now, and what would make the pod fit. Without the

@@ -22,7 +22,7 @@ from ._errors import (
 )
 from ._files import AsyncFiles, AsyncWatch, FileEvent, FileInfo
 from ._network import Credential, EgressEntry, Proxy
-from ._options import Options
+from ._options import Options, QueueStatus
 from ._sandbox import AsyncSandbox
 
 __all__ = [
@@ -56,6 +56,7 @@ __all__ = [
     "PermissionDenied",
     "ProcessInfo",
     "Proxy",
+    "QueueStatus",
     "Result",
     "Sandbox",
     "SandboxClass",

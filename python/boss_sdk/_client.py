@@ -14,7 +14,7 @@ from ._context import Context, read_text
 from ._errors import ApiError, NotFound, PermissionDenied
 from ._transport import Transport, receive
 
-_ENVELOPE_FIELDS = {"Pod": "pod", "PodSnapshot": "pod_snapshot", "SandboxPool": "sandbox_pool"}
+_ENVELOPE_FIELDS = {"Lease": "lease", "Pod": "pod", "PodSnapshot": "pod_snapshot", "SandboxPool": "sandbox_pool"}
 _WATCH_DELETED = 3
 
 

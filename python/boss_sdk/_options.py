@@ -3,7 +3,8 @@
 import math
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -15,6 +16,16 @@ SNAPSHOT_REGISTRY = "snapshot.boss.dev/"
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _DURATION_PART = r"(\d+(?:\.\d+)?)(ms|s|m|h|d)"
 _CLAIM_OPTIONS = {"pool", "env", "labels", "expires", "idle", "start_timeout"}
+
+
+@dataclass(frozen=True)
+class QueueStatus:
+    """A sandbox's position among the waiting pods of its namespace. `reason` is Quota, Nodes or Turn."""
+
+    name: str
+    position: int
+    reason: str
+    message: str
 
 
 class Options(_network.NetworkOptions, total=False):
@@ -36,6 +47,8 @@ class Options(_network.NetworkOptions, total=False):
     isolation: str
     spec: Mapping[str, Any]
     start_timeout: Duration
+    queue: Duration | bool
+    on_queue: Callable[[QueueStatus], object]
 
 
 def seconds(duration: Duration) -> float:

@@ -31,6 +31,17 @@ pub struct Lifetime {
         conflicts_with_all = ["detach", "output", "dry_run", "pool"]
     )]
     pub lease: Option<u32>,
+    /// Wait in the queue while a quota or the nodes are full, for at most TIME if it is given
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = seconds_or_never,
+        num_args = 0..=1,
+        default_missing_value = "never",
+        require_equals = true,
+        conflicts_with = "pool"
+    )]
+    pub queue: Option<u32>,
     /// Recreate the pod, without its files, this long after its node is lost or has evicted it [default: it stays failed]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     pub recreate_after: Option<u32>,

@@ -122,12 +122,15 @@ async fn for_each_pod(
     stop::for_each_pod(&args.pods, run_on_pod).await
 }
 
-async fn find(pod: &str, session: &Session) -> Result<Sandbox, Failure> {
+pub(super) async fn find(pod: &str, session: &Session) -> Result<Sandbox, Failure> {
     Ok(session.sandbox_of(&observe::fetch_pod(&stop::key(pod, session)?, session).await?))
 }
 
 /// Writes the options of `run` into its pod.
 pub(super) fn apply(args: &args::Lifetime, spec: &mut v1::PodSpec) {
+    spec.queue = args
+        .queue
+        .map(|timeout_seconds| v1::QueueRequest { timeout_seconds, ..Default::default() });
     let action = args.on_expiry.map(|action| match action {
         OnExpiry::Delete => ExpiryAction::Delete,
         OnExpiry::Stop => ExpiryAction::Stop,

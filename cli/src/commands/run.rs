@@ -100,6 +100,7 @@ async fn create_and_follow(
     let mut attempt = 1;
     loop {
         pod.metadata.get_or_insert_default().owner_references.extend(lease.map(Lease::owner));
+        let queue_lease = Box::pin(lease::for_queue(&mut pod, session)).await?;
         let new = Box::pin(create_with_pull_secret(pod.clone(), args, session)).await?;
         let started = tokio::select! {
             started = new.wait_until_started() => started,
@@ -109,6 +110,7 @@ async fn create_and_follow(
                 return Ok(signals::exit_status(number));
             }
         };
+        lease::release_queue(queue_lease).await;
         match started {
             Ok(()) => return new.follow(&mut signals).await,
             Err(failure)

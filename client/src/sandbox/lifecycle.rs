@@ -104,8 +104,12 @@ impl Sandbox {
             if has_exited {
                 self.prepare_restart(&pod).await?;
             }
+            let admitted = Box::pin(self.resume_in_turn(pod.clone())).await?;
             let starting = self
-                .patch(&pod, &run_state_patch(RunState::Running, StopOptions::default(), options))
+                .patch(
+                    &admitted,
+                    &run_state_patch(RunState::Running, StopOptions::default(), options),
+                )
                 .await?;
             if has_exited && PodPhase::of(&starting).is_terminal() {
                 let reason = "it has exited, and not all servers are new enough to restart it";

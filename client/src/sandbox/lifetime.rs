@@ -46,11 +46,13 @@ impl Sandbox {
     ///
     /// # Errors
     /// The cluster rejects the request while the pod's CPU request does not fit its node or its
-    /// quota. The pod then stays suspended.
+    /// quota, unless the handle [uses the queue](Sandbox::with_queue). The pod then stays suspended.
     pub async fn resume(&self) -> Result<bool, Error> {
         Box::pin(async move {
             let pod = self.pod().await?;
             check_alive(&pod)?;
+            let was_paused = boss_proto::hibernation::is_paused(&pod);
+            let pod = Box::pin(self.resume_in_turn(pod)).await?;
             if Availability::of(&pod) != Availability::Available {
                 return Box::pin(self.wake()).await.map(|_| true);
             }
@@ -61,7 +63,7 @@ impl Sandbox {
                     let nonce = super::version_of(&pod).to_string();
                     json!({ "metadata": { "annotations": { lifetime::WAKE: nonce } } })
                 }
-                (false, false) => return Ok(false),
+                (false, false) => return Ok(was_paused),
             };
             let resuming = self.patch(&pod, &patch).await?;
             match self

@@ -175,6 +175,7 @@ impl Sandbox {
                 expiry: options.expiry.clone(),
                 idle: options.idle.clone(),
                 memory: options.memory,
+                queue: self.queue.as_deref().cloned(),
                 field_manager: self.field_manager.clone(),
             };
             let send = |channel, request| async move {

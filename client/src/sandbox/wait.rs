@@ -61,12 +61,19 @@ impl Sandbox {
     ///
     /// # Errors
     /// [`Error::NotStarted`] as soon as that cannot happen without intervention; the pod is not
-    /// deleted, and its node may keep trying. [`Error::TimedOut`] after `timeout`.
+    /// deleted, and its node may keep trying. [`Error::TimedOut`] after `timeout`, which for
+    /// a queued pod counts from its [admission](Sandbox::wait_admitted).
     pub async fn wait_ready(&self, timeout: Duration) -> Result<v1::Pod, Error> {
         Box::pin(async move {
+            if self.origin().is_some_and(|pod| boss_proto::queue::request(pod).is_some()) {
+                self.wait_admitted().await?;
+            }
             let ready =
                 async { self.wait_for_stage(&self.pod().await?, Stage::for_readiness).await };
-            with_timeout(timeout, ready, |waited| format!("it is not ready after {waited}")).await
+            with_timeout(timeout, Box::pin(ready), |waited| {
+                format!("it is not ready after {waited}")
+            })
+            .await
         })
         .await
     }
@@ -109,7 +116,8 @@ impl Sandbox {
         stage_of: impl Fn(&v1::Pod) -> Stage,
     ) -> Result<v1::Pod, Error> {
         let mut last_reported = String::new();
-        let reached = self.watch_until(initial, |pod| match stage_of(pod) {
+        let initial = Box::pin(self.wait_in_queue(initial.clone())).await.map(Box::new)?;
+        let reached = self.watch_until(&initial, |pod| match stage_of(pod) {
             Stage::Reached => Some(Ok(pod.clone())),
             Stage::Unreachable(error) => Some(Err(error)),
             Stage::Waiting(reason) => {

@@ -85,6 +85,7 @@ test(
       await open(page, "Namespaces");
       await see(region(page, "Quota limits"), "3Gi of 4Gi");
       await see(region(page, "Usage"), "3 GiB");
+      await see(region(page, "Queue"), "Weight 1");
       await open(page, "Builds", build);
       await seeStatus(page, "Succeeded");
       await see(region(page, "Steps"), "RUN echo built");

@@ -22,6 +22,7 @@ use super::{
 /// The same field manager as `bossctl`, so that a manifest can be applied with either.
 pub(super) const FIELD_MANAGER: &str = "bossctl";
 const CHECKS_MAX: usize = 64;
+const QUEUE_ENTRIES: u32 = 5;
 const LINK_LIFETIME: Duration = Duration::from_secs(3_600);
 
 pub(super) type MethodResult = Result<Value, Problem>;
@@ -47,6 +48,12 @@ pub(super) fn call<'a>(
         }),
         "why" => Box::pin(async move {
             Ok(json!(client.explain_placement(&params.namespace, &params.name).await?))
+        }),
+        "queue" => Box::pin(async move {
+            let Params { namespace, name, .. } = params;
+            let request =
+                boss_proto::v1::ListQueueRequest { namespace, name, limit: QUEUE_ENTRIES };
+            Ok(json!(client.list_queue(request).await?))
         }),
         "manifest" => Box::pin(yaml(client, params)),
         "run" => Box::pin(run::run(client, params, console.config().clock.random_u64())),

@@ -31,6 +31,7 @@ pub(super) fn health(pod: &v1::Pod) -> Health {
         "Succeeded" | "Stopped" | "Suspended" | "Hibernated" | "Idle" | "Expired" => {
             Health::new(Tone::Idle, &state)
         }
+        boss_proto::queue::QUEUED => Health::new(Tone::Busy, &state),
         "Running" if is_unready => pending("Not ready"),
         "Running" => Health::new(Tone::Ok, &state),
         _ => pending(&state),

@@ -1,9 +1,10 @@
-//! `bossctl run --lease`: the pod is owned by a Lease that this process renews.
+//! The Leases that `bossctl run` renews: one owns the pod with `--lease`, and one keeps it in the
+//! queue with `--queue`.
 
 use std::time::Duration;
 
 use boss_base::tasks::Tasks;
-use boss_client::{HeldLease, LeaseOptions};
+use boss_client::{HeldLease, LeaseOptions, sandbox::QueueLease};
 use boss_proto::v1;
 
 use crate::{commands::lock, failure::Failure, session::Session, terminal};
@@ -44,5 +45,25 @@ impl Lease {
     /// Releases the lease, after which the garbage collector deletes the pod.
     pub(super) async fn release(self) {
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, self.held.release()).await;
+    }
+}
+
+/// Makes the request of a pod that asks to be queued end with this process.
+pub(super) async fn for_queue(
+    pod: &mut v1::Pod,
+    session: &Session,
+) -> Result<Option<QueueLease>, Failure> {
+    let Some(request) = pod.spec.as_mut().and_then(|spec| spec.queue.as_mut()) else {
+        return Ok(None);
+    };
+    let lease = QueueLease::acquire(&session.client, &session.namespace).await;
+    let lease = lease.map_err(|error| Failure::from_client("cannot use --queue", &error))?;
+    request.lease_name = lease.request(None).lease_name;
+    Ok(Some(lease))
+}
+
+pub(super) async fn release_queue(lease: Option<QueueLease>) {
+    if let Some(lease) = lease {
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT, Box::pin(lease.release())).await;
     }
 }

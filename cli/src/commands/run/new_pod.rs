@@ -117,6 +117,9 @@ impl<'a> NewPod<'a> {
                 let exit = Exit::Program(cause.exit_code.unwrap_or(NOT_RUN));
                 Err(Failure::new(exit, action, output::clean(&cause.message)))
             }
+            Err(error @ Error::Api(boss_client::Error::Overloaded(_))) => {
+                Err(Failure::from_sandbox(format!("cannot run pods/{name}"), &error))
+            }
             Err(Error::NotFound(_)) => {
                 let reason = "the pod was deleted";
                 Err(Failure::new(Exit::NotFound, format!("cannot run pods/{name}"), reason))

@@ -91,6 +91,9 @@ pub fn state(pod: &v1::Pod) -> String {
         return boss_proto::scheduling::GATED.to_owned();
     }
     let phase = PodPhase::of(pod);
+    if boss_proto::queue::request(pod).is_some() && !phase.is_terminal() {
+        return boss_proto::queue::QUEUED.to_owned();
+    }
     if phase == PodPhase::Pending
         && pod.status.as_ref().is_some_and(|status| status.reason == "Stopped")
     {

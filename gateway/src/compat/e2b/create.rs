@@ -179,6 +179,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     {
         Ok(guard)
     } else {
+        pod.spec.get_or_insert_default().queue = Some(super::queue::request());
         pods::create(&call.api, &call.caller.client, pod).boxed().await
     };
     let owner = created.as_ref().ok().map(|guard| guard.sandbox.clone());

@@ -68,7 +68,13 @@ impl Problem {
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
-        body::reply(self.status, &json!({ "code": self.status.as_u16(), "message": self.message }))
+        let problem = json!({ "code": self.status.as_u16(), "message": self.message });
+        let mut response = body::reply(self.status, &problem);
+        if self.status == StatusCode::TOO_MANY_REQUESTS {
+            let seconds = super::queue::RETRY_AFTER_SECONDS;
+            response.headers_mut().insert(http::header::RETRY_AFTER, seconds.into());
+        }
+        response
     }
 }
 
@@ -90,6 +96,16 @@ impl From<Error> for Problem {
         let status = match &error {
             Error::NotStarted(cause) if cause.reason == NotStartedReason::Image => {
                 StatusCode::NOT_FOUND
+            }
+            // Retries would keep the source, and so block the other forks.
+            Error::Api(ApiError::Overloaded(detail)) if detail.reason == "QUEUE_DEADLOCK" => {
+                StatusCode::CONFLICT
+            }
+            // The queue counts toward this quota, so the request cannot wait for it.
+            Error::Api(ApiError::Precondition(detail))
+                if detail.reason == "QUOTA_EXCEEDED" && detail.message.contains("count/pods") =>
+            {
+                StatusCode::TOO_MANY_REQUESTS
             }
             Error::NotRunning(_) | Error::Suspended(_) => StatusCode::CONFLICT,
             Error::Infrastructure(_) => StatusCode::NOT_FOUND,

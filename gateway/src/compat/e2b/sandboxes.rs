@@ -25,7 +25,7 @@ use super::{
     API, Problem, Reply, RestRequest,
     create::{self, TIMEOUT_SECONDS},
     network::NetworkRecord,
-    number, query,
+    number, query, queue,
     templates::Template,
     tokens, warm,
 };
@@ -81,7 +81,7 @@ impl E2bSandbox {
         let record = serde_json::from_str(metadata.annotations.get(RECORD_ANNOTATION)?).ok()?;
         let is_alive = metadata.deletion_timestamp.is_none() && !PodPhase::of(&pod).is_terminal();
         is_alive.then(|| Self {
-            sandbox: Sandbox::of(&call.caller.client, pod.clone()),
+            sandbox: Sandbox::of(&call.caller.client, pod.clone()).with_queue(queue::request()),
             pod,
             record,
         })
@@ -100,8 +100,10 @@ impl E2bSandbox {
     pub(super) fn created_ms(&self) -> u64 {
         let created =
             self.pod.metadata.as_ref().and_then(|metadata| metadata.creation_timestamp.as_ref());
+        // The time in the queue is not part of a sandbox's life.
+        let admitted = self.pod.status.as_ref().and_then(|status| status.scheduled_at.as_ref());
         // A fork inherits the time of the claim, but was created later.
-        created.map_or(0, lifetime::unix_ms).max(warm::claimed_at_ms(&self.pod))
+        admitted.or(created).map_or(0, lifetime::unix_ms).max(warm::claimed_at_ms(&self.pod))
     }
 
     fn detail(&self, now_ms: u64) -> Value {
@@ -215,6 +217,7 @@ pub(super) async fn list(call: &RestRequest) -> Reply {
     let found = pods.items.into_iter().filter_map(|pod| E2bSandbox::from_pod(call, pod)).filter(
         |sandbox| {
             required.iter().all(|(name, value)| sandbox.record.metadata.get(name) == Some(value))
+                && !sandbox.pod.spec.iter().any(boss_proto::queue::is_unadmitted)
                 && sandbox.created_ms() >= started_after_ms
                 && (text("state").is_empty()
                     || text("state").split(',').any(|state| state == sandbox.state()))
@@ -327,10 +330,11 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
         }
         sandbox.extend(Duration::from_secs(seconds.into())).await?;
     } else if has_memory && memory != Some(false) {
-        sandbox.resume().await?;
+        queue::cancel_on_drop(sandbox, call.api.tasks(), sandbox.resume().boxed()).await?;
         found.set_timeout(seconds).await?;
     } else {
-        sandbox.start(StartOptions::default()).await?;
+        let starting = sandbox.start(StartOptions::default()).boxed();
+        queue::cancel_on_drop(sandbox, call.api.tasks(), starting).await?;
         found.set_timeout(seconds).await?;
         create::start_template(&call.api, sandbox, &found.record.template).boxed().await?;
     }
@@ -361,13 +365,20 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
         forks.iter().map(|fork| PodGuard::new(fork.clone(), call.api.tasks())).collect();
     source.record.network.change_owners(call, &forks, None).await?;
     let starts = guards.into_iter().map(|fork| start_fork(call, &source.record, fork).boxed());
-    let results =
-        join_all(starts.collect::<Vec<_>>()).await.into_iter().map(|result| match result {
-            Ok(access) => json!({ "sandbox": access }),
-            Err(Problem { status, message }) => {
-                json!({ "error": { "code": status.as_u16(), "message": message } })
-            }
-        });
+    let results = join_all(starts.collect::<Vec<_>>()).await;
+    // The SDKs retry only a request that has failed as a whole.
+    if let Some(Err(problem)) = results.first()
+        && problem.status == StatusCode::TOO_MANY_REQUESTS
+        && results.iter().all(Result::is_err)
+    {
+        return Err(problem.clone());
+    }
+    let results = results.into_iter().map(|result| match result {
+        Ok(access) => json!({ "sandbox": access }),
+        Err(Problem { status, message }) => {
+            json!({ "error": { "code": status.as_u16(), "message": message } })
+        }
+    });
     Ok(body::reply(StatusCode::CREATED, &results.collect::<Vec<_>>()))
 }
 

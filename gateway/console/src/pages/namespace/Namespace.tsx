@@ -1,8 +1,9 @@
-// The usage, quotas and storage of one namespace.
+// The usage, quotas, storage and queue of one namespace.
 
 import { useNamespace, useSession } from "../../api/session.ts";
 import { Title } from "../../components/basics.tsx";
 import { visible } from "../../model/format.ts";
+import { Queue } from "./queue.tsx";
 import { Quotas } from "./quotas.tsx";
 import { Storage } from "./storage.tsx";
 import { NamespaceUsage } from "./usage.tsx";
@@ -13,6 +14,7 @@ export function NamespaceResources({ namespace }: { namespace: string }) {
       <NamespaceUsage namespace={namespace} />
       <Quotas namespace={namespace} />
       <Storage namespace={namespace} />
+      <Queue namespace={namespace} />
     </div>
   );
 }

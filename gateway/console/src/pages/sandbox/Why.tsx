@@ -8,6 +8,7 @@ import { Card, Failure, ObjectLink, Status } from "../../components/basics.tsx";
 import { millis, plural, visible } from "../../model/format.ts";
 import { condition } from "../../model/health.ts";
 import { startSteps } from "../../model/pod.ts";
+import { QueuePosition } from "../namespace/queue.tsx";
 
 const NODES_MAX = 10;
 /** The refresh interval while the pod is unscheduled. */
@@ -53,6 +54,7 @@ export function Placement({ item }: { item: Item<Pod> }) {
     <Card title="Placement" aside={data?.summary && node && `Now: ${data.summary}`}>
       <div class="prose">
         <Failure problem={error} />
+        {!node && <QueuePosition {...key} />}
         {decision && <p>{visible(decision)}</p>}
         {!node && !data?.remedies && <p>{visible(data?.summary ?? "")}</p>}
         {!node && data?.remedies && (
