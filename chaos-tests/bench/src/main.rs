@@ -11,12 +11,12 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_bench::{
     compare,
     scenarios::{
-        ContainerLoad, FailoverCause, NetworkLoad, NodeMetricsLoad, ScaleLoad, SchedulingLoad,
-        measure_builds, measure_claims, measure_commands, measure_compat_apis, measure_containers,
-        measure_credentials, measure_docker, measure_failover, measure_forks, measure_hibernation,
-        measure_idle, measure_kubernetes, measure_networks, measure_node_metrics,
-        measure_pod_start, measure_proxy, measure_scale, measure_scheduling, measure_tunnels,
-        measure_vms, measure_wake, measure_wasm,
+        ContainerLoad, FailoverCause, NetworkLoad, NodeMetricsLoad, QueueLoad, ScaleLoad,
+        SchedulingLoad, measure_builds, measure_claims, measure_commands, measure_compat_apis,
+        measure_containers, measure_credentials, measure_docker, measure_failover, measure_forks,
+        measure_hibernation, measure_idle, measure_kubernetes, measure_networks,
+        measure_node_metrics, measure_pod_start, measure_proxy, measure_queue, measure_scale,
+        measure_scheduling, measure_tunnels, measure_vms, measure_wake, measure_wasm,
     },
     versus::{self, Load},
 };
@@ -183,6 +183,8 @@ enum Benchmark {
     /// Thousands of simulated nodes and their pods: joining, starting, churn and faults.
     /// BOSS_CHAOS_BINARIES names another directory with the binaries.
     Scale(ScaleLoad),
+    /// A burst that exceeds the simulated nodes, and a second team: shares and the time to refill a place.
+    Queue(QueueLoad),
     /// Containers compared with runc and Docker: single starts, concurrent starts and image pulls.
     /// Needs root, and Debian's docker.io, runc, docker-registry and skopeo for the comparison.
     Containers {
@@ -406,6 +408,10 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
             let load = SchedulingLoad { replicas, rounds, background: standing };
             let measured = Box::pin(measure_scheduling(Spec { nodes, ..spec }, load)).await?;
             text_only(measured.to_string())
+        }
+        Benchmark::Queue(load) => {
+            let report = |line: &str| println!("{line}");
+            text_only(Box::pin(measure_queue(spec, load, &report)).await?.to_string())
         }
         Benchmark::Scale(load) => {
             let report = |line: &str| println!("{line}");

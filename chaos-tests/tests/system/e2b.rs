@@ -102,6 +102,15 @@ fn repeated_creates_get_warm_sandboxes_without_a_pool() {
 }
 
 #[test]
+fn create_resume_and_fork_wait_in_the_queue() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start(1)).await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        python.succeed(&["-B", &script("full_quota.py"), "Waiting"]).await;
+    });
+}
+
+#[test]
 fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
     in_network_namespace(async || {
         let (mut cluster, serve, proxy) = Box::pin(start_with_proxy(3)).await;

@@ -79,6 +79,19 @@ async fn the_sdk_copies_directories() {
     python.succeed(&[source_path("python/tests/test_directories.py")]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_waits_in_the_queue() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let quota = "{apiVersion: boss.dev/v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {limits.cpu: 2}}}";
+    assert_eq!(Bossctl::of(&cluster).run_with_input(&["apply", "-f", "-"], quota).await.code, 0);
+    let python = with_sdk(&cluster, Vec::new()).await;
+    python.succeed(&[source_path("python/tests/test_queue.py")]).await;
+    wait_for_no_pods(&cluster).await;
+}
+
 mod long {
     use super::*;
 

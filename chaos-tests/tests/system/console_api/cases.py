@@ -285,7 +285,7 @@ class Actions(unittest.TestCase):
         for method, params in [("watch", {"kind": "pods"}), ("logs", self.pod), ("command", self.pod | {"id": "a"})]:
             self.assertEqual(streams.open(method, **params).error(), 403, method)
         node = {"node": SETTINGS["node"]}
-        for method, params in [("why", {}), ("usage.report", {}), ("usage.disk", {}), ("usage.history", node)]:
+        for method, params in [("why", {}), ("queue", {}), ("usage.report", {}), ("usage.disk", {}), ("usage.history", node)]:
             self.assertEqual(tenant.attempt(method, **self.pod | params)[0], 403, method)
         log = "/ui/api/log?" + urlencode(self.pod)
         self.assertEqual([user.send("GET", log).status for user in [viewer, tenant]], [200, 403])

@@ -125,3 +125,12 @@ fn a_pause_a_fork_and_a_snapshot_keep_the_memory_on_a_node_with_criu() {
         python.succeed(&["-B", &script("sdk.py"), "Lifetime"]).await;
     });
 }
+
+#[test]
+fn a_request_that_stays_in_the_queue_gets_a_rate_limit_error() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start(1)).await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        python.succeed(&["-B", &script("full_quota.py"), "Timeout"]).await;
+    });
+}

@@ -1,0 +1,126 @@
+//! Tests the queue with real sandboxes: failover, dropped requests, and reclaiming borrowed capacity.
+#![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec, WAIT_TIMEOUT},
+    manifests::with_requests,
+    moves::{counter, read},
+    wait,
+};
+use boss_client::{Client, Sandbox, sandbox::QueueLease};
+use boss_proto::{hibernation::is_hibernated, queue, v1};
+
+use crate::{containers, hibernation};
+
+const IMAGE: &str = "localhost/shell:latest";
+const QUOTA: &str = "{apiVersion: boss.dev/v1, kind: ResourceQuota, metadata: {name: one}, spec: {hard: {pods: 1}}}";
+
+fn queued(mut pod: v1::Pod, request: v1::QueueRequest) -> v1::Pod {
+    pod.spec.get_or_insert_default().queue = Some(request);
+    pod
+}
+
+/// Returns a counter that requests all CPUs of a node.
+async fn whole_node(client: &Client, name: &str) -> v1::Pod {
+    let node = client.api::<v1::Node>("").list().await.unwrap().items.remove(0);
+    with_requests(counter(name), &node.status.unwrap().allocatable.unwrap().cpu, "")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_waits_through_a_failover_and_ends_with_its_timeout_or_lease() {
+    let mut cluster = containers::cluster(Spec { servers: 3, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    let client = cluster.client(1);
+    assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], QUOTA).await.code, 0);
+    let first = Box::pin(hibernation::start(&client, counter("first"))).await;
+    hibernation::assert_fails(&bossctl, &format!("run {IMAGE} true"), "quota").await;
+    let line = format!("run --queue=1s {IMAGE} true");
+    hibernation::assert_fails(&bossctl, &line, "not admitted within 1s").await;
+
+    let lease = QueueLease::acquire(&client, "default").await.unwrap();
+    let second = queued(counter("second"), lease.request(None));
+    let second = Sandbox::create(&client, second).await.unwrap();
+    let third = bossctl.start(&["run", "--queue", "--pull", "never", IMAGE, "echo", "ran"], None);
+    let shows_position = async || {
+        wait::holds(third.stderr().contains("position 2 in the queue: quota"), third.stderr())
+    };
+    cluster.wait("the position is shown", shows_position).await;
+    let table = bossctl.succeed(&["queue"]).await;
+    assert!(table.contains("second") && table.contains("Quota"), "{table}");
+    let stranger = cluster.user_client("stranger", 1);
+    let listed = stranger.list_queue(v1::ListQueueRequest::default()).await;
+    assert!(matches!(listed, Err(boss_client::Error::Forbidden(_))), "{listed:?}");
+
+    cluster.kill_server(cluster.leader().await);
+    lease.release().await.unwrap();
+    let error = second.wait_admitted().await.unwrap_err();
+    assert_eq!(error.api().unwrap().detail().reason, "QUEUE_CANCELLED");
+    first.remove(Some(0)).await.unwrap();
+    let output = third.wait().await;
+    assert_eq!((output.code, &*output.stdout), (0, "ran\n"), "{}", output.stderr);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_borrower_hibernates_for_a_guaranteed_namespace_and_continues_afterwards() {
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };
+    let bossctl = Bossctl::of(&cluster);
+    let client = cluster.client(1);
+    bossctl.succeed(&["create", "namespace", "owner"]).await;
+    let line = format!("annotate namespace owner {}=0", queue::WEIGHT);
+    hibernation::assert_fails(&bossctl, &line, "from 1 to 10000").await;
+    bossctl
+        .succeed(&["annotate", "namespace", "owner", &format!("{}=pods=1", queue::GUARANTEED)])
+        .await;
+    let mut pod = whole_node(&client, "borrower").await;
+    pod.spec.get_or_insert_default().hibernation.get_or_insert_default().on_preemption = true;
+    let borrower = Box::pin(hibernation::start(&client, pod)).await;
+    let before = first_reading(&cluster, &borrower).await;
+
+    let mut pod = queued(whole_node(&client, "owner").await, v1::QueueRequest::default());
+    "owner".clone_into(&mut pod.metadata.get_or_insert_default().namespace);
+    let owner = Box::pin(hibernation::start(&client, pod)).await;
+    let pod = borrower.pod().await.unwrap();
+    assert!(is_hibernated(&pod) && queue::request(&pod).is_some(), "{pod:?}");
+    let command = Box::pin(hibernation::assert_continues(&borrower, &before));
+    tokio::join!(command, Box::pin(owner.remove(Some(0)))).1.unwrap();
+}
+
+async fn first_reading(
+    cluster: &Cluster,
+    sandbox: &Sandbox,
+) -> boss_chaos_tests::checkers::moves::Reading {
+    cluster.wait("the counter runs", async || Box::pin(read(sandbox)).await).await
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_queued_resume_moves_to_the_node_that_becomes_free() {
+        let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+        let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };
+        let client = cluster.client(1);
+        let start = async |name| {
+            Box::pin(hibernation::start(&client, whole_node(&client, name).await)).await
+        };
+        let paused = start("paused").await;
+        let elsewhere = start("elsewhere").await;
+        let before = first_reading(&cluster, &paused).await;
+        paused.hibernate(None).await.unwrap();
+        start("successor").await;
+        let lease = QueueLease::acquire(&client, "default").await.unwrap();
+        let later = queued(whole_node(&client, "later").await, lease.request(None));
+        let later = Sandbox::create(&client, later).await.unwrap();
+        let paused = paused.with_queue(lease.request(Some(WAIT_TIMEOUT)));
+        let make_room = async {
+            let pod = paused.pod().await.unwrap();
+            paused.watch_until(&pod, |pod| queue::request(pod).map(drop)).await.unwrap();
+            elsewhere.remove(Some(0)).await.unwrap();
+        };
+        assert!(tokio::join!(paused.resume(), Box::pin(make_room)).0.unwrap());
+        hibernation::assert_continues(&paused, &before).await;
+        assert!(queue::request(&later.pod().await.unwrap()).is_some());
+    }
+}
