@@ -52,6 +52,7 @@ pub fn fill(object: &mut Object) {
             | Body::AuditHead(_)
             | Body::UsageRecord(_)
             | Body::BuildCacheEntry(_)
+            | Body::ImageIndex(_)
             | Body::ImageTag(_)
             | Body::ControlPlane(_)
             | Body::ServiceAccount(_)
@@ -110,6 +111,7 @@ if let Some(parameters) = &mut class.spec.get_or_insert_default().parameters { s
         Some(Body::ValidatingAdmissionPolicy(policy)) => webhooks::fill_policy(policy),
         Some(Body::ValidatingAdmissionPolicyBinding(binding)) => webhooks::fill_binding(binding),
         Some(Body::ApiService(api)) => webhooks::fill_api_service(api),
+        Some(Body::NodeGroup(group)) => crate::node_groups::fill(group.spec.get_or_insert_default()),
         Some(Body::PriorityClass(class)) => {
             set_if_empty(&mut class.preemption_policy, "PreemptLowerPriority");
         }

@@ -31,6 +31,8 @@ words! {
         /// The writable layers, emptyDir volumes and command records of pods, and the logs of those
         /// that have not finished.
         PodFiles = "PodFiles",
+        /// The files of pods that a restored cluster does not know.
+        OrphanedPods = "OrphanedPods",
         /// The memory of hibernated pods.
         Checkpoints = "Checkpoints",
         /// The files of PersistentVolumeClaims.
@@ -55,6 +57,8 @@ words! {
         FinishedLogs = "FinishedLogs",
         /// Images from registries.
         PulledImages = "PulledImages",
+        /// The indexes and the compressed content of images, which other nodes load on demand.
+        ImageIndexes = "ImageIndexes",
         /// The root file systems and disk images of VMs, and compiled WebAssembly modules.
         ConvertedImages = "ConvertedImages",
         /// Copies of PodSnapshots and built images that are assigned to other nodes.
@@ -90,6 +94,7 @@ impl DataKind {
         use DataClass::{Cache, OnlyCopy, Spare};
         match self {
             Self::PodFiles => (OnlyCopy, "bossctl rm POD"),
+            Self::OrphanedPods => (OnlyCopy, "freed when their retention period ends"),
             Self::Checkpoints => (OnlyCopy, "bossctl resume, stop or rm POD"),
             Self::Claims => (OnlyCopy, "bossctl delete pvc NAME"),
             Self::ReleasedVolumes => (OnlyCopy, "bossctl volume purge ID"),
@@ -102,6 +107,7 @@ impl DataKind {
             Self::Trash => (Spare, "bossctl volume purge ID"),
             Self::FinishedLogs => (Spare, "bossctl rm POD"),
             Self::PulledImages => (Cache, "bossctl image prune"),
+            Self::ImageIndexes => (Cache, "bossctl delete imageindex NAME"),
             Self::ConvertedImages => (Cache, "freed some time after its last use"),
             Self::SnapshotCopies => (Cache, "freed ten minutes after its last use"),
             Self::BuildCache => (Cache, "bossctl image prune --build-cache"),

@@ -304,6 +304,9 @@ pub const POD_CONNECTIONS_PER_NODE_MAX: usize = 6_144;
 /// The maximum number of connections to pods that one server carries, and that one agent carries
 /// for all servers.
 pub const POD_CONNECTIONS_MAX: usize = 16_384;
+/// The maximum number of pods whose reserved connection through one server is in use. Each pod has
+/// one, which counts against no other limit, so that every pod can run a command.
+pub const RESERVED_POD_CONNECTIONS_MAX: usize = 65_536;
 
 /// The maximum number of mutations and validations in a policy.
 pub const POLICY_EXPRESSIONS_MAX: usize = 32;
@@ -340,6 +343,12 @@ pub const JOIN_TOKENS_MAX: usize = 64;
 pub const JOIN_TOKEN_TTL_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 /// The maximum number of nodes that may join with one token.
 pub const JOIN_TOKEN_USES_MAX: u32 = 10_000;
+/// The maximum number of machines in a node group. Its status lists them all.
+pub const NODE_GROUP_SIZE_MAX: u32 = 500;
+/// The maximum length of a node group's name, which is the prefix of its nodes' names.
+pub const NODE_GROUP_NAME_BYTES_MAX: usize = 40;
+/// The longest time that a node group may give a machine to join.
+pub const NODE_GROUP_JOIN_SECONDS_MAX: u32 = 86_400;
 /// The lifetime of the certificates for servers, nodes and the administrator that are issued
 /// offline with the CA key. Servers and nodes replace theirs with shorter-lived ones if a server
 /// can sign them.

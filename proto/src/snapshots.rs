@@ -11,6 +11,9 @@ use crate::{
 
 /// The prefix of a snapshot's image name. Such an image is never pulled from a registry.
 pub const IMAGE_PREFIX: &str = "snapshot.boss.dev/";
+/// An orphaned snapshot's name in `image ls` and `image rm` is this prefix plus its uid. The name is not
+/// in the index, so no pod can use it.
+pub const ORPHAN_PREFIX: &str = "orphaned-snapshot.boss.dev/";
 /// The path of tunnel streams that carry a `SnapshotCall`.
 pub const TUNNEL_PATH: &str = "/snapshots";
 /// The label on a fork, and on the temporary snapshot that it starts from. Its value is the name of

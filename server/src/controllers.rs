@@ -5,12 +5,12 @@ mod admission;
 mod backpressure;
 mod builds;
 mod conditions;
-mod data_keys;
+pub(crate) mod data_keys;
 mod driver;
 mod events;
 mod failures;
-mod leader;
-mod maintenance;
+pub(crate) mod leader;
+pub(crate) mod maintenance;
 mod node_changes;
 mod round_robin;
 #[cfg(test)]
@@ -180,6 +180,8 @@ pub fn start(parts: &ControllerDeps) {
     });
     parts.spawn(&shared, Lifetimes::new);
     parts.spawn(&shared, Moves::new);
+    parts.spawn(&shared, workloads::moves::MemoryPressure::new);
+    parts.spawn(&shared, maintenance::node_groups::NodeGroups::new);
     parts.spawn(&shared, workloads::snapshots::Snapshots::new);
     parts.spawn(&shared, workloads::claim_snapshots::ClaimSnapshots::new);
     parts.spawn(&shared, workloads::recovery::Recovery::new);
@@ -198,6 +200,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, |context| EventRetention::new(context.leader, context.clock));
     parts.spawn(&shared, |context| Leases::new(context.leader, context.clock));
     parts.spawn(&shared, maintenance::bucket::BucketMaintenance::new);
+    parts.spawn(&shared, maintenance::image_indexes::ImageIndexes::new);
     let usage_interval = parts.usage_interval;
     parts.spawn(&shared, move |context| {
         UsageCollector::new(context.leader, context.sessions, context.clock, usage_interval)

@@ -11,6 +11,7 @@ pub mod event;
 mod lease;
 mod namespace;
 pub mod node;
+mod node_group;
 pub mod pod;
 mod policy;
 mod pool;
@@ -69,11 +70,13 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::ControllerRevision => workload::REVISION,
         Kind::PersistentVolumeClaim => service::CLAIM,
         Kind::Service => service::SERVICE,
+        Kind::NodeGroup => node_group::HEADERS,
         Kind::RuntimeClass => pool::RUNTIME_CLASS,
         Kind::StorageSnapshot => storage_snapshot::HEADERS,
         Kind::PodSnapshot => snapshot::HEADERS,
         Kind::Build => build::BUILD,
         Kind::BuildCacheEntry => build::CACHE_ENTRY,
+        Kind::ImageIndex => build::IMAGE_INDEX,
         Kind::ImageTag => build::IMAGE_TAG,
         Kind::UsageRecord => return vec!["NAME", "AGE"],
         Kind::SandboxPool => pool::POOL,
@@ -145,11 +148,13 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::ControllerRevision(revision)) => workload::revision(revision, wide, now),
         Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, wide, now),
         Some(Body::Service(svc)) => service::service(svc, wide, now),
+        Some(Body::NodeGroup(group)) => node_group::cells(group, now),
         Some(Body::RuntimeClass(class)) => pool::runtime_class(class, wide, now),
         Some(Body::StorageSnapshot(snapshot)) => storage_snapshot::cells(snapshot, wide, now),
         Some(Body::PodSnapshot(pod_snapshot)) => snapshot::cells(pod_snapshot, wide, now),
         Some(Body::Build(object)) => build::cells(object, now),
         Some(Body::BuildCacheEntry(entry)) => build::cache_entry(entry, now),
+        Some(Body::ImageIndex(index)) => build::image_index(index, now),
         Some(Body::UsageRecord(record)) => {
             namespace::name_and_age(record.metadata.as_ref(), now).to_vec()
         }

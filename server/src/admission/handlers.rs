@@ -7,6 +7,7 @@ mod custom;
 mod endpoints;
 mod ingress_class;
 mod network;
+mod node_group;
 mod pod;
 mod storage;
 mod validating_policy;
@@ -101,6 +102,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::Endpoints(object) => &mut **object,
         Body::Event(object) => &mut **object,
         Body::HorizontalPodAutoscaler(object) => &mut **object,
+        Body::ImageIndex(object) => &mut **object,
         Body::ImageTag(object) => &mut **object,
         Body::Ingress(object) => &mut **object,
         Body::IngressClass(object) => &mut **object,
@@ -111,6 +113,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::Namespace(object) => &mut **object,
         Body::NetworkPolicy(object) => &mut **object,
         Body::Node(object) => &mut **object,
+        Body::NodeGroup(object) => &mut **object,
         Body::PersistentVolumeClaim(object) => &mut **object,
         Body::Pod(object) => &mut **object,
         Body::PodDisruptionBudget(object) => &mut **object,

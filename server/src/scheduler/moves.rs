@@ -165,6 +165,36 @@ fn best_target(
     target
 }
 
+/// Returns the first of the targets to which a drain could move the pod, or on which its
+/// replacement fits. The pod must have been taken off `source`, its node.
+pub(super) fn first_target(
+    cluster: &mut Cluster,
+    record: &Record,
+    source: Option<&Node>,
+    targets: &[NodeName],
+) -> Option<super::Placement> {
+    let pod = record.pod()?;
+    let spec = pod.spec.as_ref()?;
+    let spec =
+        if hibernation::is_requested(pod) { &hibernation::without_compute(spec) } else { spec };
+    let has_memory = boss_proto::pod_restart::workload(pod).is_none()
+        && hibernation::run_state(pod) != Some(RunState::Stopped);
+    let constraints = InterPodConstraints::for_pod(cluster, record, spec);
+    // A pod that cannot be saved is placed too: its successors will need the room.
+    let checkpoint = Some(Checkpoint::of_hibernation(pod, source))
+        .filter(|checkpoint| has_memory && !checkpoint.requirements.is_empty());
+    let evaluator = Evaluator {
+        claims: cluster.claims.as_unbound(record),
+        checkpoint,
+        ..Evaluator::new(cluster, record, spec, &constraints)
+    };
+    let super::Fit { score, provider, estimate } =
+        targets.iter().find_map(|name| evaluator.evaluate(name, &cluster.candidate(name)?).ok())?;
+    let node = score.node.clone();
+    let provider = provider.to_owned();
+    Some(super::Placement { node, provider, score, estimate, feasible_count: 1 })
+}
+
 /// Whether a moving pod will be hibernated on its target too, where it then needs only storage.
 pub(super) fn stays_hibernated(pod: &Pod) -> bool {
     let state = hibernation::last_move(pod).and_then(|progress| progress.run_state.parse().ok());
@@ -176,6 +206,10 @@ pub(super) fn reserved_target(record: &Record) -> Option<NodeName> {
     record.pod_summary().filter(|pod| pod.uses_hibernation && !pod.is_terminating)?;
     record.inspect_pod(|pod| match hibernation::active_move(pod)? {
         (progress, MovePhase::Copying | MovePhase::Transferring) if !stays_hibernated(pod) => {
+            Some(NodeName::new(progress.target_node.as_str()))
+        }
+        // The queue has chosen the target, and must not give its resources to the next pod.
+        (progress, MovePhase::Pending) if boss_proto::queue::request(pod).is_some() => {
             Some(NodeName::new(progress.target_node.as_str()))
         }
         _ => None,

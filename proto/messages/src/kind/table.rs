@@ -114,6 +114,11 @@ macro_rules! with_kinds {
                 groups: ["autoscaling"], imported: true,
                 status: status,
             }
+            /// Where the index and the content of an image are stored.
+            ImageIndex {
+                plural: "imageindexes", short: [], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
             /// An image name in a namespace.
             ImageTag {
                 plural: "imagetags", short: [], scope: Namespace, name: DnsLabel,
@@ -167,6 +172,12 @@ macro_rules! with_kinds {
             Node {
                 plural: "nodes", short: ["no"], scope: Cluster, name: DnsLabel,
                 groups: [""], imported: true,
+                status: status,
+            }
+            /// Nodes that are added and removed on demand.
+            NodeGroup {
+                plural: "nodegroups", short: ["ng"], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
                 status: status,
             }
             /// A volume that outlives pods.

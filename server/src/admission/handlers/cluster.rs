@@ -16,6 +16,7 @@ impl Handler for v1::Namespace {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         runtime::check_label(request.old(), self, report);
         image_pulls::check_namespace(request.old(), self, report);
+        crate::admission::queue::check_namespace(self, report);
         request.context.check_image_keys(request.old(), self, report);
         request.context.check_encryption_setting(request.key, request.old(), self, report);
     }
@@ -25,6 +26,12 @@ impl Handler for v1::Node {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         node::check(self, report);
         image_pulls::check_node(request.old(), self, report);
+    }
+
+    fn finalize(&mut self, request: &Request<'_>) {
+        if request.is_create {
+            super::node_group::apply_to_new_node(self, request);
+        }
     }
 
     fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {

@@ -6,7 +6,7 @@ use boss_proto::{
     intent::{ArtifactType, Isolation, NetworkMode, SandboxClass, TaintEffect},
     labels,
     quantity::Amounts,
-    v1::{Node, NodeStatus, Provider, ResourceList},
+    v1::{Node, NodeStatus, Provider, ResourceList, Taint},
 };
 
 use super::{Report, check_conditions};
@@ -17,14 +17,17 @@ const FEATURES_MAX: usize = 256;
 const PROVIDERS_MAX: usize = 64;
 
 pub(crate) fn check(node: &Node, report: &mut Report) {
-    let taints = node.spec.iter().flat_map(|spec| &spec.taints).enumerate();
-    for (index, taint) in taints {
+    node.spec.iter().for_each(|spec| check_taints(&spec.taints, report));
+}
+
+pub(crate) fn check_taints(taints: &[Taint], report: &mut Report) {
+    for (index, taint) in taints.iter().enumerate() {
         let field = |name: &str| format!("spec.taints[{index}].{name}");
         report.check(field("key"), labels::check_key(&taint.key));
         report.check(field("value"), labels::check_value(&taint.value));
         report.check(field("effect"), taint.effect.parse::<TaintEffect>().map(|_| ()));
-        let earlier = node.spec.iter().flat_map(|spec| &spec.taints).take(index);
-        if earlier.into_iter().any(|other| other.key == taint.key && other.effect == taint.effect) {
+        let mut earlier = taints.iter().take(index);
+        if earlier.any(|other| other.key == taint.key && other.effect == taint.effect) {
             report.add(
                 field("key"),
                 format!("{:?} is listed twice with this effect", taint.key),
@@ -60,7 +63,7 @@ pub(crate) fn check_status(status: Option<&NodeStatus>, report: &mut Report) {
     }
 }
 
-fn check_amounts(field: &str, list: Option<&ResourceList>, report: &mut Report) {
+pub(crate) fn check_amounts(field: &str, list: Option<&ResourceList>, report: &mut Report) {
     if let Some(list) = list {
         super::extended_resources::check_list(field, list, report);
     }

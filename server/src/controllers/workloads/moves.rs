@@ -4,6 +4,7 @@
 
 mod copies;
 mod hibernation;
+mod memory_pressure;
 mod plan;
 mod restore;
 #[cfg(test)]
@@ -22,9 +23,11 @@ use boss_raft::{
     state::{EventKind, Outcome, Record, Rejection, View},
 };
 
+pub(crate) use self::plan::obstacle as move_obstacle;
 pub(in crate::controllers) use self::copies::FOR_POD;
 pub(crate) use self::copies::has_own_copy;
 pub(super) use self::hibernation::hibernate_victim;
+pub(crate) use self::memory_pressure::MemoryPressure;
 use self::plan::{Note, Step};
 use super::{lifetimes::transfer_dependents, timers::Timers};
 use crate::{

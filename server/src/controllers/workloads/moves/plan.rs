@@ -100,7 +100,7 @@ pub(super) fn next_step(
 fn keep_inodes(pod: &Pod, progress: &PodMove, phase: MovePhase) -> Option<Step> {
     let is_wake = !progress.paused && progress.run_state == RunState::Running.as_str();
     let is_returning = !progress.reason.is_empty();
-    if phase == MovePhase::Restoring || is_returning || !(is_wake || is_drain(progress)) {
+    if phase == MovePhase::Restoring || is_returning || !(is_wake || is_automatic(progress)) {
         return None;
     }
     let problem = inodes::obstacle(pod)?;
@@ -109,8 +109,9 @@ fn keep_inodes(pod: &Pod, progress: &PodMove, phase: MovePhase) -> Option<Step> 
     Some(fail(&pod, inodes::IN_USE, problem))
 }
 
-fn is_drain(progress: &PodMove) -> bool {
+fn is_automatic(progress: &PodMove) -> bool {
     progress.id.starts_with(inodes::DRAIN_FIELD_MANAGER)
+        || progress.id.starts_with(super::memory_pressure::MOVE_ID_PREFIX)
 }
 
 /// Returns the warning for a hibernated pod that leaves its node.
@@ -141,7 +142,7 @@ fn start(pod: &Pod) -> Option<Step> {
 }
 
 /// Explains why the pod cannot move.
-fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> {
+pub(crate) fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> {
     let pod = record.pod()?;
     let spec = pod.spec.as_ref()?;
     if let Some(owner) = pod_restart::workload(pod) {
@@ -273,7 +274,7 @@ fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> 
         Progress::Ready => {
             progress.run_state = state::run_state(pod)?.to_string();
             progress.paused = true;
-            let pod = if is_drain(&progress) {
+            let pod = if is_automatic(&progress) {
                 hibernation::hibernated_for(pod, Cause::Eviction)
             } else {
                 with_run_state(pod, RunState::Hibernated)
