@@ -96,7 +96,7 @@ wasm: build-deps
 # boss-wasm is included if `make wasm` has built it.
 install: build
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(addprefix $(RELEASE)/,bossctl boss-server boss-node boss-guest) \
-	    $(wildcard $(RELEASE)/boss-wasm) packaging/boss-vm-setup
+	    $(wildcard $(RELEASE)/boss-wasm) packaging/boss-vm-setup packaging/boss-local-nodes
 
 # Build the archive, Debian packages and OCI images in DIST; FROM=DIR packages prebuilt binaries.
 dist: $(if $(FROM),,production)
@@ -165,6 +165,7 @@ test-emulated-host: deps
 	chaos-tests/emulated-host/test '$(ON_CGROUP_V2)'
 	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM)'
 	$(CARGO) build --locked --workspace --bins
+	chaos-tests/emulated-host/run chaos-tests/memory/pressure.py $(DEBUG) $(CARGO_TARGET_DIR)/tools/criu/criu
 	chaos-tests/emulated-host/run --fast-cpu $(DEBUG)/boss-chaos explore --minutes 0 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
 
 # Test every way to install Boss, outside the checkout; needs root.
@@ -210,7 +211,7 @@ python: check-deps
 	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
 	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
 	$(PYTHON_TOOLS)/ruff check --no-cache .
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore chaos-tests/memory
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null python/boss_sdk python/examples python/tests
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients

@@ -29,7 +29,9 @@ mod pod_snapshot;
 mod policy;
 mod pool;
 pub(crate) mod profile;
+mod queue;
 mod read;
+mod resize;
 mod run;
 mod schema;
 mod secret;
@@ -61,16 +63,21 @@ pub use self::{
     dev::{Dev, DevDirectory, DevOptions, Up},
     edit::Edit,
     egress::{Egress, Outbound},
-    image::{Image, ImportImages, ListImages, NodeSelection, PruneImages, PullImage, RemoveImages},
+    image::{
+        Image, ImportImages, ListImages, NodeSelection, PrepareImages, PruneImages, PullImage,
+        RemoveImages,
+    },
     label::Label,
     lifetime::{Extend, Lifetime, Move, NamedPods, OnExpiry, Suspend},
     login::Login,
     machine::{ClusterDown, ClusterUp, Doctor, DoctorScope, MachineDirectory, Service},
     maintenance::{Cordon, Drain, Taint},
-    node::{JoinNode, Node},
+    node::{AutoscaleNodes, JoinNode, Node},
     pod_snapshot::{CreateSnapshot, Fork, PodSnapshot},
     policy::{Policy, TestPolicy},
+    queue::Queue,
     read::{Describe, Diff, Events, Exec, Get, Lock, LockGuard, Logs, Selection, Watch, Why},
+    resize::Resize,
     run::{
         Attach, ContainerSettings, Inspect, Kill, Ps, Remove as RemovePods, Run, Start, Stop, Top,
         TopPods,
@@ -162,6 +169,8 @@ pub enum Command {
     Resume(NamedPods),
     /// Move a running pod to another node, with its processes, files and volumes
     Move(Move),
+    /// Change the CPU and memory of a pod without restarting it
+    Resize(Resize),
     /// Postpone the expiry of a pod
     Extend(Extend),
     /// Recreate pods under their names, without their files
@@ -199,6 +208,8 @@ pub enum Command {
     Describe(Describe),
     /// Explain a pod's scheduling and startup time, and how to make it schedulable
     Why(Why),
+    /// Show the pods that wait for a quota or for nodes, and each namespace's share
+    Queue(Queue),
     /// Show what `apply` would change, or what has changed since a revision
     Diff(Diff),
     /// Create objects; fails for those that exist
@@ -375,6 +386,7 @@ impl Command {
             Self::Get(_)
                 | Self::Describe(_)
                 | Self::Why(_)
+                | Self::Queue(_)
                 | Self::Diff(_)
                 | Self::Wait(_)
                 | Self::Explain(_)

@@ -1,5 +1,6 @@
 //! Decides which pods a drain evicts, and warns about the data that stays on the node.
 
+mod only_copies;
 mod snapshots;
 
 use boss_proto::{
@@ -10,7 +11,10 @@ use boss_proto::{
     v1::{Node, ObjectMeta, PersistentVolumeClaim, Pod},
 };
 
-pub use self::snapshots::RemainingSnapshot;
+pub use self::{
+    only_copies::Drained,
+    snapshots::{RemainingSnapshot, is_ready},
+};
 use crate::{Client, Query};
 
 /// The options of a drain, as in `kubectl drain`.

@@ -58,4 +58,10 @@ pub struct Drain {
     /// How long to wait until the pods are evicted and their replacements are ready
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
     pub wait_timeout: Duration,
+    /// The node disappears after this time: save as much as possible until then, and list the rest
+    #[arg(long, value_name = "TIME", value_parser = super::node::positive_duration, conflicts_with_all = ["wait_timeout", "dry_run", "force"])]
+    pub deadline: Option<Duration>,
+    /// Whether `bossctl node autoscale` runs the drain, which then gives up rather than lose anything.
+    #[arg(skip)]
+    pub is_scale_in: bool,
 }

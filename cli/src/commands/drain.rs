@@ -1,6 +1,7 @@
 //! `bossctl drain`: takes a node out of service. A pod whose loss would be permanent is moved, or
 //! deleted only with an explicit option.
 
+mod deadline;
 mod evict;
 mod moves;
 mod replacements;
@@ -11,7 +12,7 @@ use boss_client::{
     Query,
     drain::{Judgement, Options},
 };
-use boss_proto::{key::Key, kind::Kind, object::Resource, v1};
+use boss_proto::{key::Key, kind::Kind, node_groups, object::Resource, v1};
 
 use self::replacements::Replacements;
 use super::{
@@ -26,6 +27,9 @@ use crate::{
 };
 
 pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, Failure> {
+    if let Some(time) = args.deadline {
+        return Box::pin(deadline::run(args, time, session)).await;
+    }
     // Cordon first, so that no new pod is scheduled while the others are evicted.
     cordon::run(&args.cordon, session, Scheduling::Disabled).await?;
     let mut nodes = Vec::new();
@@ -33,8 +37,11 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
     let mut to_move = Vec::new();
     for node in &args.cordon.nodes {
         let node = target::named(Kind::Node, node)?;
-        let (movable, others) =
-            moves::partition(&node, list_pods(&node, session).await?, session).await;
+        let pods = list_pods(&node, session).await?;
+        if args.is_scale_in {
+            check_scale_in(&pods)?;
+        }
+        let (movable, others) = moves::partition(&node, pods, session).await;
         to_evict.extend(pods_to_delete(&node, &others, args)?);
         to_move.extend(movable);
         nodes.push(node);
@@ -75,6 +82,14 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
     let suffix = args.cordon.dry_run.suffix();
     terminal::note(&format!("{nodes} drained{suffix}; run bossctl uncordon to allow new pods"));
     Ok(Exit::Ok)
+}
+
+/// Checks the pods again, because they may have changed since the leader chose the node.
+fn check_scale_in(pods: &[v1::Pod]) -> Result<(), Failure> {
+    let blocked = pods.iter().find_map(|pod| Some((key_of(pod), node_groups::obstacle(pod)?)));
+    blocked.map_or(Ok(()), |(key, problem)| {
+        Err(Failure::new(Exit::Conflict, format!("{key} cannot leave"), problem))
+    })
 }
 
 fn key_of(pod: &v1::Pod) -> Key {

@@ -1,6 +1,8 @@
 //! `bossctl node join`: creates a node's directory on the machine that it will run on. The private
 //! key is generated locally and never sent. Starts no process.
 
+mod autoscale;
+
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -17,12 +19,16 @@ use crate::{
     failure::{Exit, Failure},
     output,
     provision::Joining,
+    session::Session,
     terminal,
 };
 
 pub(super) async fn run(args: args::Node, global: &Global) -> Result<Exit, Failure> {
     match args {
         args::Node::Join(args) => join(&args, global).await,
+        args::Node::Autoscale(args) => {
+            Box::pin(autoscale::run(&args, &Session::open(global)?)).await
+        }
     }
 }
 

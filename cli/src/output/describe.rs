@@ -57,6 +57,15 @@ pub fn describe(object: &v1::Object, events: &[v1::Event], now: u64) -> String {
                 page.block("Status", &manifest::value_to_yaml(&status));
             }
         }
+        Some(Body::NodeGroup(group)) => {
+            let status = group.status.clone().unwrap_or_default();
+            page.line("Message", &status.message);
+            let row = |node: v1::NodeGroupMember| {
+                vec![node.name, node.phase, node.message, node.failure.unwrap_or_default().message]
+            };
+            let rows: Vec<_> = status.nodes.into_iter().map(row).collect();
+            page.block("Nodes", &super::plain(&["NAME", "PHASE", "MESSAGE", "FAILURE"], &rows));
+        }
         Some(body) => page.block("Conditions", &conditions(workload::conditions(body))),
         None => {}
     }

@@ -111,11 +111,13 @@ fn remaining_snapshot(
     (can_move || is_only_copy).then_some(RemainingSnapshot { name, node, can_move })
 }
 
-fn has_name_in(node: &Node, names: &[String]) -> bool {
+pub(super) fn has_name_in(node: &Node, names: &[String]) -> bool {
     node.metadata.as_ref().is_some_and(|metadata| names.contains(&metadata.name))
 }
 
-fn is_ready(node: &Node) -> bool {
+/// Whether the node's condition `Ready` is true.
+#[must_use]
+pub fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
     conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
 }

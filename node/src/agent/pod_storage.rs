@@ -49,8 +49,8 @@ impl PodStorage {
         let dir = self.sandboxes.join(uid.as_str());
         let saved =
             Item::new(owner.clone(), DataKind::Checkpoints, [dir.join(checkpoint::DIRECTORY)]);
-        let mut files =
-            Item::new(owner.clone(), DataKind::PodFiles, [dir, self.volumes.pod_directory(uid)]);
+        let kind = if entry.is_orphan { DataKind::OrphanedPods } else { DataKind::PodFiles };
+        let mut files = Item::new(owner.clone(), kind, [dir, self.volumes.pod_directory(uid)]);
         if scope == Scope::All {
             let processes = |sandbox: &Sandbox| sandbox.runtime.checkpoint_processes(&sandbox.id);
             files.unlinked_bytes =

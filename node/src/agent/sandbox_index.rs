@@ -14,6 +14,7 @@ use super::{
     builds::Masker,
     engine::stopped_files,
     freezes::Freezes,
+    memory::MemoryState,
     metrics::UsageRecorder,
     sandbox::Sandbox,
 };
@@ -55,6 +56,8 @@ pub struct PodEntry {
     /// The periods in which the pod was frozen for snapshots.
     pub freezes: Freezes,
     pub(crate) residence: Residence,
+    /// Whether a restored cluster does not know the pod.
+    pub(crate) is_orphan: bool,
     /// The sandboxes that hold the pod's files from another node until its first execution.
     pub(crate) imported: Vec<Sandbox>,
     /// The values to mask in the output of a build step. `None` unless this agent has prepared one.
@@ -67,6 +70,8 @@ pub struct SandboxIndex {
     pods: Arc<Mutex<BTreeMap<Uid, watch::Sender<PodEntry>>>>,
     /// The recorded usage of the node and its pods.
     pub(crate) usage: UsageRecorder,
+    /// The measured memory of the node.
+    pub(crate) memory: MemoryState,
     /// Asks the engine for the files of stopped containers.
     pub(crate) file_requests: Arc<OnceLock<mpsc::Sender<stopped_files::Request>>>,
 }
@@ -132,6 +137,10 @@ impl SandboxIndex {
         self.modify_entry(uid, |entry| entry.residence = residence);
     }
 
+    pub(crate) fn set_orphan(&self, uid: &Uid, is_orphan: bool) {
+        self.modify_entry(uid, |entry| entry.is_orphan = is_orphan);
+    }
+
     pub(crate) fn set_imported(&self, uid: &Uid, sandbox: Sandbox) {
         self.modify_entry(uid, |entry| {
             entry.imported.retain(|existing| existing.id != sandbox.id);
@@ -178,6 +187,7 @@ impl SandboxIndex {
     pub fn remove(&self, uid: &Uid) {
         self.end(uid);
         self.usage.update(uid, None);
+        self.memory.track(uid, None);
         self.pods.lock().expect("the lock is not poisoned").remove(uid);
     }
 

@@ -1,19 +1,15 @@
 //! Snapshots whose objects are missing after the cluster is restored from a backup. Such a snapshot
 //! may have been created after the backup, so it is kept until an operator removes it.
 
-use boss_proto::ids::Incarnation;
+use boss_proto::{ids::Incarnation, snapshots::ORPHAN_PREFIX};
 
 use super::{Error, Image, Images, index::Record};
-
-/// An orphan's name in `image ls` and `image rm` is this prefix plus its uid. The name is not
-/// in the index, so no pod can use it.
-const NAME_PREFIX: &str = "orphaned-snapshot.boss.dev/";
 
 impl Record {
     /// The record's name, if it is an orphaned snapshot.
     pub(super) fn orphan_name(&self) -> Option<String> {
         let snapshot = self.snapshot.as_ref().filter(|snapshot| snapshot.is_orphan)?;
-        Some(format!("{NAME_PREFIX}{}", snapshot.uid))
+        Some(format!("{ORPHAN_PREFIX}{}", snapshot.uid))
     }
 }
 

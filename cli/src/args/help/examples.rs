@@ -61,6 +61,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         "move",
         &[("Move a pod to the best other node", "agent"), ("Choose the node", "agent --to node-2")],
     ),
+    ("resize", &[("Raise the limits of a running pod", "agent --cpus 2 --memory 4g")]),
     ("resume", &[("Let a suspended pod run again", "agent")]),
     (
         "extend",
@@ -258,6 +259,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         "df",
         &[("Show what this namespace stores", ""), ("Show everything on a node", "--node node-1")],
     ),
+    ("queue", &[("Show what every namespace is waiting for", "-A")]),
     ("why", &[("Explain why a pod is pending", "web")]),
     ("explain", &[("Show the fields of a container", "pod.spec.containers")]),
     (
@@ -273,6 +275,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("Import an image from an archive", "import app.tar"),
             ("Pull an image on all nodes", "pull debian:12"),
+            ("Index a list of images for lazy loading", "prepare -f images.txt"),
         ],
     ),
     (
@@ -286,7 +289,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ),
     ("cordon", &[("Keep new pods off a node", "node-1")]),
     ("uncordon", &[("Return a node to service", "node-1")]),
-    ("drain", &[("Drain a node for maintenance", "node-1 --ignore-daemonsets")]),
+    (
+        "drain",
+        &[
+            ("Drain a node for maintenance", "node-1 --ignore-daemonsets"),
+            ("Save what is possible after a spot notice", "node-1 --deadline 2m"),
+        ],
+    ),
     (
         "taint",
         &[
@@ -341,7 +350,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("lock", &[("Run a script on only one machine at a time", "nightly -- ./report.sh")]),
     (
         "node",
-        &[("Join this machine as a node", "join node-2 --token-file node.token --dir /etc/boss")],
+        &[
+            ("Join this machine as a node", "join node-2 --token-file node.token --dir /etc/boss"),
+            (
+                "Add and remove the machines of a node group",
+                "autoscale workers --hook ./cloud-hook",
+            ),
+        ],
     ),
     (
         "certs",

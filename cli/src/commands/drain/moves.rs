@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// More moves at once would lengthen the pause of each.
-const CONCURRENT_MOVES_MAX: usize = 4;
+pub(super) const CONCURRENT_MOVES_MAX: usize = 4;
 
 /// Splits the pods of a node into those that a drain tries to move, and the others.
 pub(super) async fn partition(
@@ -116,7 +116,17 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
             Outcome::Moved
         }
         // The pod's state would not tell: a use may have woken it already.
-        Err(error) if error.to_string().contains(inodes::IN_USE) => stays(&error),
+        Err(error) if error.to_string().contains(inodes::IN_USE) => {
+            if !args.is_scale_in || run_state(pod) == Some(RunState::Hibernated) {
+                return stays(&error);
+            }
+            // The node stays, so the pod can continue. If this fails, its next use wakes it.
+            sandbox.resume().await.ok();
+            if run_state(pod) == Some(RunState::Suspended) {
+                sandbox.suspend().await.ok();
+            }
+            Outcome::Failed
+        }
         Err(error) => {
             terminal::note(&output::clean(&format!("warning: cannot move {key}: {error}")));
             if decide(pod, args) != Judgement::Delete {

@@ -109,6 +109,7 @@ impl Engine {
         if std::mem::replace(&mut pod.is_orphan, true) {
             return;
         }
+        self.deps.index.set_orphan(uid, true);
         let elapsed = self.deps.orphan_retention.duration.saturating_sub(remaining);
         let adoption_period = ADOPTION_PERIOD.saturating_sub(elapsed);
         let has_record = self.deps.volumes.store().pod_records().get(uid.as_str()).is_some();

@@ -71,6 +71,7 @@ impl Engine {
         if !std::mem::take(&mut pod.is_orphan) {
             return;
         }
+        self.deps.index.set_orphan(uid, false);
         // The generations of the new object start again.
         let generation = desired.metadata.as_ref().map_or(0, |metadata| metadata.generation);
         pod.generation = pod.generation.min(boss_proto::pod_restart::generation(desired));
