@@ -7,10 +7,12 @@ pub mod cluster;
 pub mod commands;
 pub mod credentials;
 pub mod criu;
+pub mod data_images;
 pub mod disk;
 pub mod docker;
 pub mod echo_server;
 pub mod net;
+pub mod node_groups;
 
 pub use boss_verify::api;
 pub mod alerts;
@@ -46,6 +48,7 @@ pub mod sprint;
 pub mod volume_snapshots;
 
 pub mod checkers;
+pub mod enforced_limits;
 pub use boss_verify::history;
 
 pub mod measure;

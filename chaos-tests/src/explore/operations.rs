@@ -29,15 +29,20 @@ mod disasters;
 mod files;
 mod forks;
 mod hibernation;
+mod image_sources;
 mod images;
 mod kills;
 mod limits;
 mod machines;
+mod memory;
 mod moves;
 mod networks;
 mod pools;
 mod programs;
+mod queues;
+pub(super) mod resizes;
 mod run_states;
+mod scaling;
 mod schedules;
 mod snapshots;
 mod usage;
@@ -59,15 +64,20 @@ pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
         files::OPERATIONS,
         forks::OPERATIONS,
         hibernation::OPERATIONS,
+        image_sources::OPERATIONS,
         images::OPERATIONS,
         kills::OPERATIONS,
         limits::OPERATIONS,
         machines::OPERATIONS,
+        memory::OPERATIONS,
         moves::OPERATIONS,
         networks::OPERATIONS,
         pools::OPERATIONS,
         programs::OPERATIONS,
+        queues::OPERATIONS,
+        resizes::OPERATIONS,
         run_states::OPERATIONS,
+        scaling::OPERATIONS,
         schedules::OPERATIONS,
         snapshots::OPERATIONS,
         usage::OPERATIONS,

@@ -36,6 +36,7 @@ mod manual;
 mod many_watches;
 mod membership_changes;
 mod network_faults;
+mod node_groups;
 mod node_joining;
 mod node_metrics;
 mod quotas;
@@ -113,7 +114,9 @@ mod extensions;
 mod kubernetes;
 mod manual_setup;
 mod migration;
+mod resize;
 mod rest_api;
 mod verify;
 
 mod harness;
+mod queue;

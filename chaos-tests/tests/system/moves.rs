@@ -24,12 +24,12 @@ use crate::{
     snapshots::apply,
 };
 
-async fn node_of(sandbox: &Sandbox) -> String {
+pub(crate) async fn node_of(sandbox: &Sandbox) -> String {
     sandbox.pod().await.unwrap().spec.unwrap().node_name
 }
 
 /// Creates a claim with the pod's name, and mounts it at `/data`.
-async fn with_claim(cluster: &Cluster, mut pod: v1::Pod) -> v1::Pod {
+pub(crate) async fn with_claim(cluster: &Cluster, mut pod: v1::Pod) -> v1::Pod {
     let claim_name = pod.metadata.clone().unwrap().name;
     let claim = format!(
         "kind: PersistentVolumeClaim\nmetadata: {{name: {claim_name}}}\n\

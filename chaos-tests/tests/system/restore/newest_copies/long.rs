@@ -3,12 +3,13 @@
 use std::fs;
 
 use boss_chaos_tests::{
+    bossctl_run::Bossctl,
     bucket::Bucket,
     cluster::{Cluster, Spec},
     moves::{counter, read},
-    requirements,
+    requirements, wait,
 };
-use boss_client::Sandbox;
+use boss_client::{Sandbox, drain::Drained};
 
 use super::{BOX, create_workspace, follow_advice, restore, run, wait_for_output};
 use crate::{
@@ -129,4 +130,24 @@ async fn a_node_with_a_new_disk_gets_claims_and_pods_from_their_snapshots() {
         assert_eq!(run(&cluster, &list).await, file);
     }
     wait_for_output(&cluster, "exec box -- cat /work", "precious").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_orphans_of_a_restore_count_as_only_copies() {
+    let Some(mut cluster) = cluster(Spec::default(), |_| ()).await else { return };
+    let after_backup = async |cluster: &Cluster| {
+        run(cluster, &format!("run -d --name box -v rows:/data {BOX} sleep 600")).await;
+        run(cluster, "snapshot create box files").await;
+        let snapshot = "kind: StorageSnapshot\nmetadata: {name: rows}\nspec: {claimName: rows}";
+        crate::snapshots::apply(&Bossctl::of(cluster), &[snapshot]).await;
+        wait_for_output(cluster, "get storagesnapshots", "Ready").await;
+    };
+    let id = restore(&mut cluster, after_backup).await;
+    let client = cluster.client(id);
+    let are_listed = async || {
+        let found = format!("{:?}", client.files_only_on("node-1", Drained::Yes).await);
+        let kinds = ["OrphanedPods", "ReleasedVolumes", "StorageSnapshots", "orphaned-snapshot"];
+        wait::holds(kinds.iter().all(|kind| found.contains(kind)), &found)
+    };
+    cluster.wait("all orphans are listed", are_listed).await;
 }
