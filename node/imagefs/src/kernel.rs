@@ -1,0 +1,128 @@
+//! Probes the kernel's features, and creates loop devices and mounts.
+
+use std::{
+    ffi::CString,
+    fs::{self, File},
+    io,
+    num::NonZeroU64,
+    os::fd::AsRawFd,
+    path::Path,
+};
+
+use rustix::{
+    fs::{Advice, XattrFlags, fadvise, setxattr},
+    mount::{FsOpenFlags, MountFlags, UnmountFlags, fsopen},
+};
+
+use crate::{erofs::BLOCK, set_field};
+
+/// The first release with ID-mapped mounts and file handles for EROFS.
+const KERNEL_MIN: [u32; 2] = [5, 19];
+pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
+const LOOP_CONTROL: &str = "/dev/loop-control";
+const LOOP_CONFIGURE: libc::Ioctl = 0x4C0A;
+const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4C82;
+/// Read-only, detached after the last use, and direct I/O, with which one miss delays no other read.
+const LOOP_FLAGS: u32 = 1 | 4 | 16;
+/// Another process can take a free loop device first.
+const LOOP_ATTEMPTS_MAX: usize = 1_000;
+
+/// Returns the reason why this process cannot mount devices, with the next step.
+pub fn check_support() -> Result<(), String> {
+    let users = fs::read_to_string("/proc/self/uid_map");
+    let has_all_users = users.map_or(true, |map| map.contains(&u32::MAX.to_string()));
+    if !rustix::process::geteuid().is_root() || !has_all_users {
+        return Err("the agent is not root: run it as root".to_owned());
+    }
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).lt(KERNEL_MIN) {
+        return Err(format!("Linux {release} is too old: install Linux 5.19 or later"));
+    }
+    for (path, module) in [(FUSE_DEVICE, "fuse"), (LOOP_CONTROL, "loop")] {
+        File::open(path)
+            .map_err(|error| format!("cannot open {path}: {error}: run modprobe {module}"))?;
+    }
+    let erofs = fsopen("erofs", FsOpenFlags::FSOPEN_CLOEXEC);
+    erofs.map(drop).map_err(|error| format!("cannot use EROFS: {error}: run modprobe erofs"))
+}
+
+/// Whether overlayfs follows redirects into data-only layers without `metacopy=on`, as it does since
+/// Linux 6.16, for the lowest layer only. That option would leave files without their data in
+/// writable layers.
+pub(crate) fn follows_redirects(dir: &Path) -> bool {
+    let probe = || {
+        for name in ["lower", "data", "upper", "work"] {
+            fs::create_dir_all(dir.join(name))?;
+        }
+        let file = dir.join("lower/file");
+        fs::write(&file, "0")?;
+        fs::write(dir.join("data/object"), "1")?;
+        setxattr(&file, "trusted.overlay.metacopy", b"", XattrFlags::empty())?;
+        setxattr(&file, "trusted.overlay.redirect", b"/object", XattrFlags::empty())?;
+        let options = format!(
+            "lowerdir={0}/lower::{0}/data,upperdir={0}/upper,workdir={0}/work",
+            dir.display()
+        );
+        mount("overlay", &dir.join("merged"), "overlay", MountFlags::empty(), &options)?;
+        fs::read(dir.join("merged/file"))
+    };
+    let content = probe();
+    unmount(&dir.join("merged"));
+    content.is_ok_and(|content| content == b"1")
+}
+
+/// Mounts an EROFS image through a loop device, and starts to read its metadata ahead.
+#[expect(unsafe_code, reason = "rustix has no wrappers for the ioctls of loop devices")]
+pub(crate) fn mount_erofs(image: &File, metadata_bytes: u64, target: &Path) -> io::Result<()> {
+    let control = File::open(LOOP_CONTROL)?;
+    let mut config = [0; 304];
+    set_field(&mut config, 0, image.as_raw_fd().to_ne_bytes());
+    set_field(&mut config, 4, (BLOCK as u32).to_ne_bytes());
+    set_field(&mut config, 60, LOOP_FLAGS.to_ne_bytes());
+    let checked =
+        |result: i32| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) };
+    for _ in 0..LOOP_ATTEMPTS_MAX {
+        // SAFETY: the request takes no argument.
+        let number = checked(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })?;
+        let path = format!("/dev/loop{number}");
+        let attached = File::open(&path).and_then(|device| {
+            // SAFETY: `config` has the size of `struct loop_config`, which the kernel only reads.
+            checked(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, config.as_ptr()) })?;
+            Ok(device)
+        });
+        let device = match attached {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENXIO)) => {
+                continue;
+            }
+            attached => attached
+                .map_err(|error| io::Error::other(format!("cannot set up {path}: {error}")))?,
+        };
+        mount(&path, target, "erofs", MountFlags::RDONLY, "")?;
+        // The kernel limits the length of each such request.
+        for offset in (0..metadata_bytes).step_by(1 << 20) {
+            let len = NonZeroU64::new((metadata_bytes - offset).min(1 << 20));
+            let _ = fadvise(&device, offset, len, Advice::WillNeed);
+        }
+        return Ok(());
+    }
+    Err(io::Error::other("no loop device is free"))
+}
+
+/// Creates the mount point, and mounts a file system on it.
+pub(crate) fn mount(
+    source: &str,
+    target: &Path,
+    kind: &str,
+    flags: MountFlags,
+    options: &str,
+) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    rustix::mount::mount(source, target, kind, flags, CString::new(options)?.as_c_str())
+        .map_err(|error| io::Error::other(format!("cannot mount {kind}: {error}")))
+}
+
+/// Detaches a mount, if there is one. Removing the mount point detaches it in other namespaces too.
+pub(crate) fn unmount(target: &Path) {
+    let _ = rustix::mount::unmount(target, UnmountFlags::DETACH);
+    let _ = fs::remove_dir(target);
+}
