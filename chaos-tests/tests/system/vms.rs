@@ -4,7 +4,12 @@
 mod accelerators;
 mod guests;
 
-use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::{MetadataExt, symlink},
+    path::Path,
+};
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_chaos_tests::{
@@ -105,6 +110,27 @@ async fn qemu_of(cluster: &Cluster, name: &str) -> Option<i32> {
     let shim = inspect::process_of(&cluster.wait_for_phase(name, "Running").await)?;
     let all = proc::descendants(&[shim.pid]).into_iter().map(|stat| stat.id.pid);
     all.into_iter().find(|pid| proc::command_line(*pid).contains("qemu-system"))
+}
+
+/// Asserts that QEMU shrinks when its guest frees memory, and that the saved memory keeps its pages.
+async fn assert_freed_memory_is_returned(cluster: &Cluster, name: &str) {
+    let bossctl = Bossctl::of(cluster);
+    let qemu = qemu_of(cluster, name).await.expect("QEMU is running");
+    let saved_blocks = || fs::metadata(format!("/proc/{qemu}/root/memory")).unwrap().blocks();
+    let private_kib = || -> u64 {
+        let status = fs::read_to_string(format!("/proc/{qemu}/status")).unwrap();
+        status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    let blocks = saved_blocks();
+    sh(&bossctl, name, "busybox dd if=/dev/zero of=/dev/shm/large bs=1M count=56").await;
+    let full_kib = private_kib();
+    sh(&bossctl, name, "busybox rm /dev/shm/large").await;
+    let has_shrunk = async || {
+        let kib = private_kib();
+        wait::holds(kib + (24 << 10) < full_kib, format!("{kib} of {full_kib} KiB"))
+    };
+    cluster.wait("QEMU returns the memory", has_shrunk).await;
+    assert!(saved_blocks() >= blocks);
 }
 
 #[test]
@@ -242,6 +268,7 @@ fn a_microvm_keeps_its_memory_through_suspend_and_fork_but_not_its_identity() {
             line.split_whitespace().nth(4).map(str::to_owned)
         };
         assert_eq!(memory_file(qemu), memory_file(qemu_of(&cluster, names[1]).await.unwrap()));
+        assert_freed_memory_is_returned(&cluster, names[0]).await;
         bossctl.succeed(&[&["rm", "-f"], &names[..]].concat()).await;
     });
 }
@@ -392,13 +419,27 @@ mod long {
             assert!(mounts.contains("/mounted-"), "{mounts}");
             let script = "cat /etc/hostname /www/index.html; (true >/file) || echo -only";
             assert_eq!(sh(&bossctl, "web", script).await, "web\nserved-only");
-            let reads = "read reads rest </sys/block/vdb/stat; echo $reads";
-            let script = format!("cat /sys/block/vdb/serial; echo; {reads}; uname; {reads}");
-            let output = sh(&bossctl, "web", &script).await;
-            let ["image", before, "Linux", after] = output.lines().collect::<Vec<_>>()[..] else {
-                panic!("{output}");
-            };
-            assert_eq!(before, after, "the image's programs are in the page cache");
+            let script = "ls /sys/fs/erofs; cat /sys/block/pmem0/queue/dax";
+            assert_eq!(sh(&bossctl, "web", script).await, "features\npmem0\n1");
+
+            bossctl
+                .succeed(&[
+                    "run", "-d", "--name", "box", "--class", "microvm", IMAGE, "sleep", "3000",
+                ])
+                .await;
+            let sum = "busybox md5sum /bin/busybox";
+            let expected = sh(&bossctl, "box", sum).await;
+            let fork = bossctl.succeed(&["fork", "box"]).await;
+            let fork = fork.trim();
+            assert_freed_memory_is_returned(&cluster, fork).await;
+            for name in ["box", fork] {
+                bossctl.succeed(&["suspend", "--hibernate", name]).await;
+                assert_eq!(sh(&bossctl, name, sum).await, expected);
+                bossctl.succeed(&["stop", name]).await;
+                bossctl.succeed(&["start", name]).await;
+                assert_eq!(sh(&bossctl, name, sum).await, expected);
+            }
+            bossctl.succeed(&["rm", "-f", "box", fork]).await;
             bossctl.succeed(&["rm", "-f", "web"]).await;
         });
     }

@@ -56,7 +56,7 @@ use super::{
     registry::Options,
 };
 use crate::{
-    artifacts::{Capture, ImageGuard, Images, Progress, PullPolicy},
+    artifacts::{Capture, Digest, ImageGuard, Images, Progress, PullPolicy},
     config, fsync,
 };
 
@@ -255,8 +255,13 @@ impl VmProvider {
             job.has_room = self.ledger.has_room(&self.config.cache_dir, WARM_GUESTS_BYTES);
             job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
             let image = resources.image.as_ref();
+            if let Some(image) = image.filter(|_| is_new && node_path.is_none()) {
+                Box::pin(self.link_lazy_root(&image.digest, dir)).await.map_err(create_failed)?;
+            }
             let is_frequent = job.images.is_some()
                 && job.has_room
+                // A later sandbox may take over a disk, and then cannot use that guest.
+                && spec.id.attempt == 1
                 && hibernated.is_none()
                 && image.is_some_and(|image| self.is_started_often(image.digest.to_string()));
             job.mounted = is_frequent.then(|| WarmMounts {
@@ -286,9 +291,14 @@ impl VmProvider {
                 None => None,
             };
             let reserved = reserved.transpose().map_err(create_failed)?;
-            let Prepared { mut host, warm, mounted, modules } =
+            let Prepared { mut host, mut warm, mounted, modules } =
                 job.run(&self.program).await.map_err(create_failed)?;
             drop(reserved);
+            let mounted = mounted.map(|(own_shape, guest)| {
+                warm.take_if(|_| own_shape != shape);
+                shape = own_shape;
+                guest
+            });
             // The snapshot may be from before KVM worked on this node.
             let emulated = Host { accelerator: Accelerator::Emulation, ..host.clone() };
             let may_emulate = self.config.accelerator.is_none() && !container.needs_kvm;
@@ -335,6 +345,22 @@ impl VmProvider {
             link: resources.network.as_ref().map(crate::network::Network::link),
             guest,
         })
+    }
+
+    /// Gives the sandbox a root disk that is fetched on demand, if its image is loaded lazily.
+    async fn link_lazy_root(&self, image: &Digest, dir: &Path) -> io::Result<()> {
+        let Some(store) = &self.store else { return Ok(()) };
+        let Some(disk) = store.merged_disk(image).await.map_err(io::Error::other)? else {
+            return Ok(());
+        };
+        let _ = fs::remove_file(dir.join(EROFS));
+        std::os::unix::fs::symlink(disk, dir.join(EROFS))
+    }
+
+    /// Makes the root disk a plain file, which a snapshot or a checkpoint can include.
+    async fn complete_root(&self, dir: &Path) -> io::Result<()> {
+        let Some(store) = &self.store else { return Ok(()) };
+        store.copy_merged_disk(&dir.join(EROFS)).await.map_err(io::Error::other)
     }
 
     async fn sweep_images(&self) {
@@ -480,6 +506,18 @@ impl Provider for VmProvider {
         Arc::new(ProtocolGuest::new(dir.to_owned(), self.program.clone()))
     }
 
+    /// Admission keeps the memory limit as it is.
+    fn cgroup_limits(&self, dir: &Path, limits: Limits) -> io::Result<Limits> {
+        let machine: Machine = files::read(dir, helper::MACHINE)?.ok_or(io::ErrorKind::NotFound)?;
+        let cpus = machine.plan.shape.cpus;
+        if self.shape(self.machine_type, &limits, 0, true).cpus > cpus {
+            return Err(io::Error::other(format!(
+                "its virtual machine has {cpus} vCPUs, and gets more only while the pod is stopped"
+            )));
+        }
+        Ok(Limits { memory_bytes_max: None, ..limits })
+    }
+
     fn suspension(&self) -> Suspension<'_> {
         Suspension::Custom(self)
     }
@@ -492,7 +530,10 @@ impl Provider for VmProvider {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             match self.machine_type {
-                MachineType::Microvm => snapshot::capture(dir, destination).await,
+                MachineType::Microvm => {
+                    self.complete_root(dir).await.map_err(create_failed)?;
+                    snapshot::capture(dir, destination).await
+                }
                 MachineType::Q35 => Err(Error::snapshots_unsupported(self.name())),
             }
         })
@@ -509,6 +550,7 @@ impl Provider for VmProvider {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
             let saved = async {
+                self.complete_root(dir).await?;
                 self.write_memory(dir).await?;
                 checkpoint::save(dir).await
             };
@@ -556,7 +598,7 @@ impl VmProvider {
         let is_written = boss_vm::shim::suspended_guest(dir).memory.exists();
         let _reserved = match machine.filter(|_| !is_written) {
             Some(machine) => {
-                Some(self.ledger.reserve(dir, machine.plan.shape.memory_mib << 20).await?)
+                Some(self.ledger.reserve(dir, machine.plan.shape.ram_mib() << 20).await?)
             }
             None => None,
         };
@@ -567,6 +609,7 @@ impl VmProvider {
 impl Suspend for VmProvider {
     fn suspend<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
+            self.complete_root(dir).await.map_err(suspend_failed)?;
             self.write_memory(dir).await.map_err(suspend_failed)?;
             // With a checkpoint, the guest survives a reboot. A resume does not wait for the disk.
             if let Ok(checkpoint) = checkpoint::save(dir).await {

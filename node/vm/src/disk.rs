@@ -14,7 +14,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Context, run_tool};
+use crate::{Context, hardware::IMAGE_ALIGNMENT, run_tool};
 
 /// The maximum size of a disk.
 pub const BYTES_MAX: u64 = 4 << 40;
@@ -47,8 +47,11 @@ pub fn used_bytes(disk: &Path) -> u64 {
 /// Writes an EROFS image of a directory.
 pub fn create_erofs(source: &Path, image: &Path) -> io::Result<()> {
     let mut mkfs = Command::new("mkfs.erofs");
-    run_tool(mkfs.arg("--quiet").arg(image).arg(source))?;
-    File::open(image)?.sync_all()
+    // A guest can map only files that consist of whole blocks.
+    run_tool(mkfs.args(["--quiet", "-Enoinline_data"]).arg(image).arg(source))?;
+    let image = File::options().write(true).open(image)?;
+    image.set_len(image.metadata()?.len().next_multiple_of(IMAGE_ALIGNMENT))?;
+    image.sync_all()
 }
 
 /// Writes an empty ext4 file system. It takes about 200 KiB of the host's disk.

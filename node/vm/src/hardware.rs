@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 /// The maximum number of CPUs. QEMU puts the initramfs 4 KiB below the end of a microvm's memory,
 /// where the ACPI tables grow with each CPU.
 pub const CPUS_MAX: u32 = 32;
+/// Linux maps persistent memory only in multiples of this size.
+pub(crate) const IMAGE_ALIGNMENT: u64 = 2 << 20;
 
 /// QEMU's machine type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +49,30 @@ pub struct Shape {
     pub memory_mib: u64,
     /// The number of CPUs.
     pub cpus: u32,
+    /// Whether the guest reports free pages through a balloon device.
+    #[serde(default)]
+    pub has_balloon: bool,
+    /// The size of the image that the guest maps as persistent memory, or 0 if it reads it from a disk.
+    #[serde(default)]
+    pub mapped_image_mib: u64,
+}
+
+impl Shape {
+    /// Returns the shape of a guest that maps an image of this size, if that is possible. The device
+    /// needs a PCI bus.
+    #[must_use]
+    pub fn with_mapped_image(self, bytes: u64) -> Self {
+        if !bytes.is_multiple_of(IMAGE_ALIGNMENT) {
+            return self;
+        }
+        Self { board: MachineType::Q35, mapped_image_mib: bytes >> 20, ..self }
+    }
+
+    /// The memory size, with the page descriptors of a mapped image: 2 MiB for each 128 MiB.
+    #[must_use]
+    pub fn ram_mib(self) -> u64 {
+        self.memory_mib + self.mapped_image_mib.div_ceil(128) * 2
+    }
 }
 
 /// This host's QEMU, accelerator and guest kernel. Valid until the host reboots.

@@ -30,7 +30,7 @@ use rustix::{
 };
 use tokio::sync::watch;
 
-use crate::Context;
+use crate::{Context, private_memory};
 
 /// The base of the jail's user ID, above the ranges of pods with user namespaces. The PID of this
 /// process is added.
@@ -53,6 +53,8 @@ pub(crate) struct Jail<'a> {
     pub(crate) descriptors: Vec<BorrowedFd<'a>>,
     /// Turns transparent huge pages off.
     pub(crate) has_small_pages: bool,
+    /// The file in the jail that the program maps as [`private_memory`].
+    pub(crate) private_memory: Option<&'static str>,
 }
 
 /// A jailed program. It is killed when this is dropped or when this process dies.
@@ -73,8 +75,15 @@ impl Jail<'_> {
         // The thread outlives the borrow, but uses the descriptors only until it reports the start,
         // which this function waits for.
         let inherited = self.descriptors.iter().map(AsRawFd::as_raw_fd).collect();
-        let Self { files, memory_files, devices, has_small_pages, .. } = self;
-        let jail = Jail { files, memory_files, devices, descriptors: Vec::new(), has_small_pages };
+        let Self { files, memory_files, devices, has_small_pages, private_memory, .. } = self;
+        let jail = Jail {
+            files,
+            memory_files,
+            devices,
+            descriptors: Vec::new(),
+            has_small_pages,
+            private_memory,
+        };
         let (started, process) = mpsc::channel();
         let (exit_sender, status) = watch::channel(None);
         thread::Builder::new().name("jail".to_owned()).spawn(move || {
@@ -114,6 +123,8 @@ impl Jail<'_> {
     #[expect(unsafe_code, reason = "code between fork and exec")]
     fn spawn(&self, mut command: Command, descriptors: Vec<RawFd>) -> io::Result<Child> {
         let has_small_pages = self.has_small_pages;
+        let memory = self.private_memory.map(File::open).transpose()?;
+        let has_private_memory = memory.is_some();
         // Signals to the whole sandbox are meant for the guest's processes, which receive them
         // through the shim.
         let blocked = SigSet::from_iter([signal::SIGTERM, signal::SIGINT, signal::SIGHUP]);
@@ -128,10 +139,14 @@ impl Jail<'_> {
             }
             rustix::process::setsid()?;
             rustix::thread::set_no_new_privs(true)?;
+            if has_private_memory {
+                private_memory::install_filter()?;
+            }
             rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
             Ok(blocked.thread_block()?)
         };
-        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).uid(user()).gid(user());
+        command.stdin(memory.map_or_else(Stdio::null, Stdio::from));
+        command.env_clear().stdout(Stdio::null()).uid(user()).gid(user());
         // SAFETY: `prepare` only makes system calls.
         let child = unsafe { command.pre_exec(prepare) }.spawn();
         child.context(format_args!("start {}", command.get_program().display()))

@@ -24,12 +24,15 @@ pub const INITRAMFS: &str = "initramfs";
 pub const DEFAULT_KERNEL_DIR: &str = "/var/lib/boss-kernel";
 
 /// The drivers that guests need. One without a module file is assumed to be built in.
-const DRIVERS: [&str; 9] = [
+const DRIVERS: [&str; 12] = [
     "virtio_mmio",
     "virtio_pci",
     "virtio_console",
     "virtio_blk",
     "virtio_net",
+    "virtio_balloon",
+    "nd_pmem",
+    "virtio_pmem",
     "ext4",
     "erofs",
     "overlay",

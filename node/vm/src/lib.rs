@@ -17,6 +17,7 @@ mod dhcp;
 mod file_server;
 mod jail;
 mod machine;
+mod private_memory;
 mod qemu;
 mod qmp;
 mod tail;

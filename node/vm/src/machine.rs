@@ -57,6 +57,17 @@ impl Machine {
     }
 
     pub(crate) async fn start(&mut self, start: Start<'_>) -> io::Result<()> {
+        match self.start_qemu(start).await {
+            // This QEMU opens its memory file in a way that the seccomp filter does not recognize.
+            Err(error) if error.to_string().contains("can't open backing store /memory") => {
+                self.devices.discards_pages = false;
+                self.start_qemu(start).await
+            }
+            result => result,
+        }
+    }
+
+    async fn start_qemu(&mut self, start: Start<'_>) -> io::Result<()> {
         let mut qemu = Qemu::spawn(&self.host, self.shape, &self.devices, start)?;
         let guard = self.guard_for(Some(&qemu));
         guard.run("QEMU did not start", qemu.initialize(start)).await?;

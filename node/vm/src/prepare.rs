@@ -211,8 +211,7 @@ impl Settings {
             let saved = SavedGuest::in_dir(dir);
             let writable = dir.join(disk::WRITABLE);
             disk::create_ext4(&writable, *disk_bytes)?;
-            let disks =
-                [File::open(image)?, File::options().read(true).write(true).open(&writable)?];
+            let disks = [image.as_path(), writable.as_path()];
             let (mut machine, mut agent, _volumes) =
                 start(host, shape, self.timeout, Start::BootInto(&saved), Some(disks)).await?;
             let empty = |name: &String| Setting { name: name.clone(), value: String::new() };
@@ -302,12 +301,14 @@ async fn start(
     shape: Shape,
     timeout: Duration,
     start: Start<'_>,
-    disks: Option<[File; 2]>,
+    disks: Option<[&Path; 2]>,
 ) -> io::Result<(Machine, Agent, UnixStream)> {
     let (tail, output) = Tail::new()?;
     let (mut devices, ports) = Devices::unconnected(&output, true)?;
     if let Some([image, writable]) = disks {
-        (devices.read_only, devices.writable) = (Disk::Raw(image), Disk::Raw(writable));
+        devices.read_only = Disk::Raw(File::open(image)?);
+        devices.writable = Disk::Raw(File::options().read(true).write(true).open(writable)?);
+        devices.image = Some(image.to_owned());
     }
     let mut machine = Machine::new(host, shape, timeout, devices, tail)?;
     machine.start(start).await?;

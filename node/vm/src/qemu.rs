@@ -73,6 +73,10 @@ pub(crate) struct Devices {
     pub(crate) mac: [u8; 6],
     pub(crate) read_only: Disk,
     pub(crate) writable: Disk,
+    /// The file of `read_only`, for a guest that maps its image.
+    pub(crate) image: Option<PathBuf>,
+    /// Whether a restored guest's memory is [private memory](crate::private_memory).
+    pub(crate) discards_pages: bool,
 }
 
 /// The host's ends of the agent's ports.
@@ -106,6 +110,8 @@ impl Devices {
             mac: [0x0a, 0x58, 0, 0, 0, 0],
             read_only: Disk::Empty,
             writable: Disk::Empty,
+            image: None,
+            discards_pages: true,
         };
         Ok((devices, Ports { agent, volumes }))
     }
@@ -147,11 +153,12 @@ impl Qemu {
         line.chardev("qmp", &qemu_qmp);
         line.add("-mon", "chardev=qmp,mode=control");
         line.machine(host, shape);
-        line.memory(shape, start)?;
+        line.memory(shape, start, devices.discards_pages)?;
         let masks_pic = matches!(start, Start::Boot | Start::BootInto(_))
             && shape.board == MachineType::Microvm;
         line.command.args(masks_pic.then_some("-S"));
         line.devices(shape.board, devices);
+        line.memory_devices(shape, devices.image.as_deref())?;
         if devices.has_agent {
             line.kernel(host, shape.board);
         } else if let Some(boot) = &devices.kernel {
@@ -267,8 +274,8 @@ impl<'a> CommandLine<'a> {
         }
     }
 
-    fn memory(&mut self, shape: Shape, start: Start<'_>) -> io::Result<()> {
-        let size = format!("id=ram,size={}M", shape.memory_mib);
+    fn memory(&mut self, shape: Shape, start: Start<'_>, discards_pages: bool) -> io::Result<()> {
+        let size = format!("id=ram,size={}M", shape.ram_mib());
         let (saved, is_writable) = match start {
             Start::Boot => {
                 self.add("-object", format!("memory-backend-ram,{size}"));
@@ -284,11 +291,46 @@ impl<'a> CommandLine<'a> {
         // A restored guest's memory is a file, so huge pages would only inflate QEMU's own memory,
         // with 4 MiB to clear for each copy.
         self.jail.has_small_pages = !is_writable;
-        let sharing = if is_writable { "share=on" } else { "share=off,readonly=on,rom=off" };
+        let sharing = if is_writable {
+            "share=on"
+        } else if shape.has_balloon && discards_pages {
+            self.jail.private_memory = Some("/memory");
+            "share=off"
+        } else {
+            "share=off,readonly=on,rom=off"
+        };
         self.add("-object", format!("memory-backend-file,{size},mem-path=/memory,{sharing}"));
         if !matches!(start, Start::BootInto(_)) {
             self.command.args(["-S", "-incoming", "defer"]);
         }
+        Ok(())
+    }
+
+    fn memory_devices(&mut self, shape: Shape, image: Option<&Path>) -> io::Result<()> {
+        if shape.has_balloon {
+            let bus = if shape.board == MachineType::Q35 { "pci" } else { "device" };
+            // A discarded page reverts to the file's content, so the guest must not expect zeros.
+            self.add(
+                "-device",
+                format!("virtio-balloon-{bus},free-page-reporting=on,page-poison=off"),
+            );
+        }
+        let image_mib = shape.mapped_image_mib;
+        if image_mib == 0 {
+            return Ok(());
+        }
+        let backend = match image {
+            Some(path) => {
+                grant_access(path, false).context(format_args!("use {}", path.display()))?;
+                self.jail.files.push(("/image".into(), path.to_owned(), false));
+                "memory-backend-file,mem-path=/image,share=off,readonly=on,rom=off"
+            }
+            // A migration does not copy the device's content.
+            None => "memory-backend-ram",
+        };
+        self.add("-m", format!("{}M,maxmem={}M", shape.ram_mib(), shape.ram_mib() + image_mib));
+        self.add("-object", format!("{backend},id=pmem,size={image_mib}M"));
+        self.add("-device", "virtio-pmem-pci,memdev=pmem");
         Ok(())
     }
 

@@ -164,6 +164,7 @@ async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result
     let (tail, output) = Tail::new()?;
     let (mut devices, ports) = Devices::new(&output, true, tap)?;
     devices.read_only = Disk::Raw(File::open(&root.image)?);
+    devices.image = Some(root.image.clone());
     devices.writable = Disk::Raw(open_writable(&plan.disk)?);
     // Keep the port open even without volumes, because a warm guest was saved with it connected.
     let _port = ports.volumes.try_clone()?;

@@ -19,6 +19,8 @@ pub const CGROUP: &str = "cgroup";
 pub const XSAVE: &str = "xsave";
 /// A CPU feature.
 pub const CPU: &str = "cpu";
+/// The property of hosts whose guests have a balloon device and can map their image.
+pub const MEMORY_DEVICES: &str = "restore.device.virtio-balloon";
 const MODEL: &str = "model";
 const QEMU: &str = "qemu";
 const ACCELERATOR: &str = "accelerator";
@@ -133,7 +135,7 @@ pub fn of_snapshot(content: &ImageContent) -> Vec<String> {
     // A container's snapshot lists the properties themselves.
     let listed = content.cpu_features.iter().filter(|feature| feature.starts_with(PREFIX));
     let mut required: Vec<String> = listed.cloned().collect();
-    if required.is_empty() {
+    if required.iter().all(|property| property == MEMORY_DEVICES) {
         required.push(property(ARCHITECTURE, &content.architecture));
         required.extend(of_vm_host(&content.provider_version, &content.cpu_features));
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use boss_proto::snapshots::requirements::{is_needed_by_guests, of_vm_host};
+use boss_proto::snapshots::requirements::{MEMORY_DEVICES, is_needed_by_guests, of_vm_host};
 use boss_vm::hardware::{Accelerator, Host};
 
 use crate::cpu;
@@ -37,7 +37,11 @@ pub(super) fn satisfied(saved: &[String]) -> Vec<String> {
 /// Returns the properties that the host reports to the scheduler.
 pub(super) fn properties(host: &Host) -> Vec<String> {
     let (version, _) = requirements(host);
-    [vec![cpu::architecture()], of_vm_host(&version, &usable_features(host))].concat()
+    [
+        vec![cpu::architecture(), MEMORY_DEVICES.to_owned()],
+        of_vm_host(&version, &usable_features(host)),
+    ]
+    .concat()
 }
 
 /// An emulated guest uses no feature of the host's CPU.

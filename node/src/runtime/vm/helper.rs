@@ -80,7 +80,8 @@ pub(super) struct Job {
 pub(super) struct Prepared {
     pub(super) host: Host,
     pub(super) warm: Option<SavedGuest>,
-    pub(super) mounted: Option<Snapshot>,
+    /// The warm guest of the image, with its own shape.
+    pub(super) mounted: Option<(Shape, Snapshot)>,
     pub(super) modules: Option<KernelModules>,
 }
 
@@ -139,7 +140,9 @@ impl Job {
             // Ignore errors: the pod either starts without this warm guest, or reports the problem
             // when its own start fails.
             Some(mounted) => {
-                Box::pin(self.settings.warm_with_mounts(&host, shape, mounted)).await.ok()
+                let shape = shape.with_mapped_image(fs::metadata(&mounted.image)?.len());
+                let guest = Box::pin(self.settings.warm_with_mounts(&host, shape, mounted)).await;
+                guest.ok().map(|guest| (shape, guest))
             }
             None => None,
         };

@@ -52,7 +52,13 @@ pub(super) fn shape(
     };
     let millis = limits.cpu_millis_max.or(limits.cpu_millis_requested).unwrap_or(0);
     let cpus = u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX);
-    Shape { board: machine_type, memory_mib, cpus: cpus.min(node.cpus).clamp(1, CPUS_MAX) }
+    Shape {
+        board: machine_type,
+        memory_mib,
+        cpus: cpus.min(node.cpus).clamp(1, CPUS_MAX),
+        has_balloon: has_agent,
+        mapped_image_mib: 0,
+    }
 }
 
 /// Returns the disk size: at least twice the limit, so that the agent terminates a pod that exceeds
@@ -66,7 +72,7 @@ pub(super) fn raise_cgroup_limits(groups: &mut [Cgroup], shape: Shape) {
     for (name, value) in groups.iter_mut().flat_map(|group| &mut group.settings) {
         match name.as_str() {
             "memory.max" | "memory.limit_in_bytes" | "memory.memsw.limit_in_bytes" => {
-                *value = ((shape.memory_mib + OVERHEAD_MIB) * MIB).to_string();
+                *value = ((shape.ram_mib() + OVERHEAD_MIB) * MIB).to_string();
             }
             "pids.max" => *value = HOST_TASKS_MAX.to_string(),
             _ => {}

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use boss_proto::intent::Reason;
+use boss_proto::{intent::Reason, snapshots::requirements::MEMORY_DEVICES};
 use boss_sandbox::{
     commands::{RESTORED, Store, record::Record},
     files,
@@ -41,9 +41,10 @@ pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(),
         let machine: Machine = files::read(dir, MACHINE)?.ok_or(io::ErrorKind::NotFound)?;
         // Reserve the space first, because QEMU writes the memory file itself and cannot be
         // interrupted when the disk fills up.
-        let memory_bytes = machine.plan.shape.memory_mib << 20;
+        let memory_bytes = machine.plan.shape.ram_mib() << 20;
         let _reserved = destination.reserve(memory_bytes).await.map_err(io::Error::other)?;
-        let (version, cpu_features) = requirements(&machine.plan.host);
+        let (version, mut cpu_features) = requirements(&machine.plan.host);
+        cpu_features.extend(machine.plan.shape.has_balloon.then(|| MEMORY_DEVICES.to_owned()));
         destination.set_requirements(&version, cpu_features);
         fs::write(destination.file(SHAPE), serde_json::to_vec(&machine.plan.shape)?)?;
         fs::hard_link(dir.join(EROFS), destination.file(ROOT))?;

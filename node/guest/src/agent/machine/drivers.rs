@@ -9,7 +9,7 @@ use std::{
 
 use rustix::thread::CapabilitySet;
 
-use super::Context;
+use super::{Context, find_device};
 use crate::protocol::machine::{Configuration, MODULES};
 
 /// The optional drivers to load.
@@ -36,13 +36,22 @@ impl OptionalDrivers {
     }
 
     fn includes(self, module: &Path) -> bool {
-        let name = module.file_stem().and_then(|stem| stem.to_str()?.split_once('-'));
-        match name.map_or("", |(_number, name)| name) {
+        match name_of(module) {
             "failover" | "net_failover" | "virtio_net" => self.network,
             "fuse" => self.fuse,
             _ => true,
         }
     }
+}
+
+fn name_of(module: &Path) -> &str {
+    let name = module.file_stem().and_then(|stem| stem.to_str()?.split_once('-'));
+    name.map_or("", |(_number, name)| name)
+}
+
+/// Whether the VM has a virtio-pmem device, which holds its image.
+pub(super) fn has_pmem() -> bool {
+    find_device("/sys/bus/pci/devices", "device", "0x105b").is_ok()
 }
 
 /// The modules that are not loaded yet, in dependency order. They are kept open because the
@@ -61,6 +70,10 @@ impl Drivers {
         // A microvm has no PCI bus.
         if !fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut devices| devices.next().is_some()) {
             modules.retain(|module| !module.to_string_lossy().contains("virtio_pci"));
+        }
+        if !has_pmem() {
+            let unused = ["libnvdimm", "nd_btt", "nd_pmem", "nd_virtio", "virtio_pmem"];
+            modules.retain(|module| !unused.contains(&name_of(module)));
         }
         let open = |path: PathBuf| File::open(&path).map(|file| (path, file));
         let mut drivers = Self(modules.into_iter().map(open).collect::<io::Result<_>>()?);

@@ -14,7 +14,7 @@ use rustix::{
     process::{chdir, chroot},
 };
 
-use super::{Context, find_device};
+use super::{Context, drivers::has_pmem, find_device};
 use crate::protocol::machine::{IMAGE_DISK, WRITABLE_DISK};
 
 /// The directory for the agent's own files, which is in memory.
@@ -36,7 +36,8 @@ impl Disks {
 
     /// Mounts the overlay and makes it the root of all threads of this process.
     pub(super) fn enter(self) -> io::Result<()> {
-        mount(&self.image, "/image", "erofs", MountFlags::RDONLY, None)
+        mount_mapped_image()
+            .or_else(|_| mount(&self.image, "/image", "erofs", MountFlags::RDONLY, None))
             .context("mount the image")?;
         // Disable background initialization of inode tables and block bitmaps, which every restored
         // guest would repeat.
@@ -59,6 +60,16 @@ impl Disks {
         chroot(".")?;
         Ok(chdir("/")?)
     }
+}
+
+/// Mounts the image with DAX, so that its pages are those of the host's page cache.
+fn mount_mapped_image() -> io::Result<()> {
+    if !has_pmem() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    // The device appears asynchronously. Reading this file waits for it.
+    fs::read("/sys/bus/nd/devices/ndbus0/wait_probe")?;
+    Ok(mount("/dev/pmem0", "/image", "erofs", MountFlags::RDONLY, c"dax=always")?)
 }
 
 pub(super) fn set_read_only(is_read_only: bool) -> io::Result<()> {
