@@ -31,6 +31,7 @@ pub mod sealing;
 pub mod shares;
 pub mod signals;
 pub mod skip;
+pub mod swap;
 pub mod tasks;
 pub mod telemetry;
 pub mod text;

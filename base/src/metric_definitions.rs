@@ -175,6 +175,14 @@ pub mod server {
         Gauge CONTROLLER_WAITING: Count = "boss_server_controller_waiting", by "controller";
         /// Age of the oldest item in a controller's work queue.
         Gauge CONTROLLER_LAG_SECONDS: Seconds = "boss_server_controller_lag_seconds", by "controller";
+        /// Requests in the scheduler's queue, on the leader.
+        Gauge POD_QUEUE_WAITING: Count = "boss_server_pod_queue_waiting", by "namespace";
+        /// Time from entering the scheduler's queue to admission.
+        Histogram POD_QUEUE_WAIT_SECONDS: Seconds = "boss_server_pod_queue_wait_seconds";
+        /// Requests that left the queue without admission: QueueTimeout, ClientGone, Unschedulable or Deadlock.
+        Counter POD_QUEUE_DROPPED: Count = "boss_server_pod_queue_dropped_total", by "reason";
+        /// Pods hibernated for a namespace below its guaranteed share.
+        Counter POD_QUEUE_RECLAIMED: Count = "boss_server_pod_queue_reclaimed_total";
         /// Nodes by state, on the leader: ready, not_ready or lost.
         Gauge NODES: Count = "boss_server_nodes", by "state";
         /// Lost nodes whose pods are not evicted yet because many nodes are lost, on the leader.
@@ -217,12 +225,24 @@ pub mod node {
     define! {
         /// Images that containers needed, by result: hit (all layers were on the node), miss or error.
         Counter IMAGE_REQUESTS: Count = "boss_node_image_requests_total", by "result";
+        /// Uncompressed content of lazily loaded images that the node has fetched, by cause: read, prefetch or completion.
+        Counter IMAGE_FETCHED_BYTES: Bytes = "boss_node_image_fetched_bytes_total", by "cause";
+        /// Time for which a read waited for content of a lazily loaded image.
+        Histogram IMAGE_MISS_SECONDS: Seconds = "boss_node_image_miss_seconds";
+        /// Compressed bytes of indexed images that the node has read, by source: local, peer, relay or bucket.
+        Counter IMAGE_CONTENT_BYTES: Bytes = "boss_node_image_content_bytes_total", by "source";
         /// Duration of each successful phase of a container's start: volumes, image, network, create and start.
         Histogram START_PHASE_SECONDS: Seconds = "boss_node_start_phase_seconds", by "class", "phase";
         /// Running containers of all classes, as of the latest usage sample.
         Gauge SANDBOXES: Count = "boss_node_sandboxes";
         /// Time to sample the usage of the node and its pods.
         Histogram SAMPLING_SECONDS: Seconds = "boss_node_sampling_seconds";
+        /// Memory that pods can still take, including what idle sandboxes can give up.
+        Gauge MEMORY_AVAILABLE: Bytes = "boss_node_memory_available_bytes";
+        /// Memory that the agent has reclaimed from idle and suspended sandboxes.
+        Counter MEMORY_RECLAIMED: Bytes = "boss_node_memory_reclaimed_bytes_total";
+        /// Container starts that were delayed because memory was short.
+        Counter DELAYED_STARTS: Count = "boss_node_delayed_starts_total";
     }
 }
 

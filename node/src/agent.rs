@@ -9,6 +9,7 @@ pub mod engine;
 mod freezes;
 pub mod identity;
 pub mod intent;
+pub mod memory;
 mod metrics;
 pub(crate) mod network;
 mod objects;
@@ -102,6 +103,9 @@ const WATCH_BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The reason why the agent exited.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The thread that handles memory pressure could not be started.
+    #[error("cannot start the memory manager: {0}")]
+    MemoryManager(std::io::Error),
     /// The connection to the cluster cannot be set up.
     #[error("cannot set up the connection to the cluster: {0}")]
     Client(#[from] boss_client::Error),
@@ -236,6 +240,12 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     sizes.watch();
     let is_state_intact = Arc::default();
     let fetcher = snapshots::Fetcher::new(client.clone(), images.clone());
+    images.join_cluster(artifacts::ClusterDeps {
+        client: client.clone(),
+        volumes: volumes.clone(),
+        address: address.clone(),
+        originals: Box::new(fetcher.clone()),
+    });
     let builds = builds::Builds {
         images: images.clone(),
         fetcher: fetcher.clone(),
@@ -279,6 +289,13 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         clock: Arc::clone(&start.clock),
     });
     fetcher.start_reviews(&tasks);
+    memory::MemoryManager::start(
+        index.clone(),
+        settings.cgroups.clone(),
+        Arc::clone(&start.clock),
+        &tasks,
+    )
+    .map_err(Error::MemoryManager)?;
     DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);
@@ -294,6 +311,7 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         labels: start.config.labels.clone(),
         state_dir: start.config.state_dir.clone(),
         cgroup_capacity: cgroup_limits,
+        cpu_overcommit: start.config.cpu_overcommit,
         cgroups: settings.cgroups.clone(),
         address,
         providers: providers.clone(),
@@ -307,7 +325,13 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         has_sandboxes: engine.running().load(Ordering::Relaxed) > 0,
         claim: None,
         is_state_intact,
-        pressures: pressure::measure(&start.config.state_dir, &settings.cgroups, &Pressures::new()),
+        pressures: pressure::measure(
+            &start.config.state_dir,
+            &settings.cgroups,
+            0,
+            &Pressures::new(),
+        ),
+        memory: index.memory.clone(),
     };
     let items = watch_pods(&client, &start, &tasks, node_claimed);
     let replaced =
@@ -331,6 +355,7 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     if stops_sandboxes {
         volumes.remove_memory_volumes();
     }
+    images.stop_file_server(stops_sandboxes);
     if stops_sandboxes || networks.is_unused() {
         // Restore the host's original network configuration.
         if let Err(error) = networks.tear_down() {

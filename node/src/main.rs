@@ -55,6 +55,7 @@ fn main() -> ExitCode {
                 dns_server::run(&dir, &table)
             });
         }
+        Some(boss_imagefs::server::COMMAND) => return boss_imagefs::server::run(args),
         Some(proxy::process::COMMAND) => return proxy::process::run(args),
         Some(remote::shim::COMMAND) => return remote::shim::run(args),
         Some(simulate::COMMAND) => return run_simulation(),
@@ -110,6 +111,7 @@ fn prepare(args: &Args) -> Result<Startup, Vec<String>> {
     // not inherit the raised limit.
     open_files::raise_limit();
     protect_from_oom_killer();
+    boss_base::swap::protect_process();
     renewal::recover(&config.tls).map_err(|error| {
         to_problems(format!("tls: cannot recover from an interrupted renewal: {error}"))
     })?;

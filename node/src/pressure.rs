@@ -43,8 +43,14 @@ impl Availability {
 }
 
 /// Measures the current pressures, given the previous ones. The disk is that of `state_dir`.
+/// Memory that swapping can free counts as free.
 #[must_use]
-pub fn measure(state_dir: &Path, cgroups: &Layout, previous: &Pressures) -> Pressures {
+pub fn measure(
+    state_dir: &Path,
+    cgroups: &Layout,
+    swappable_bytes: u64,
+    previous: &Pressures,
+) -> Pressures {
     let mut pressures = Pressures::new();
     let mut check =
         |pressure: Pressure, available: Option<Availability>, describe: fn(u64) -> String| {
@@ -63,7 +69,7 @@ pub fn measure(state_dir: &Path, cgroups: &Layout, previous: &Pressures) -> Pres
         });
     }
     check(Pressure::Memory, memory(), |free| format!("{} MiB of memory are left", free >> 20));
-    check(Pressure::Memory, allocatable_memory(cgroups), |free| {
+    check(Pressure::Memory, allocatable_memory(cgroups, swappable_bytes), |free| {
         format!("{} MiB of the allocatable memory are left", free >> 20)
     });
     check(Pressure::ProcessIds, process_ids(), |free| format!("{free} process ids are left"));
@@ -130,6 +136,11 @@ fn disk(state_dir: &Path) -> Option<(Availability, Availability)> {
     ))
 }
 
+/// The memory that the host can give out without swapping.
+pub(crate) fn host_memory_available() -> Option<u64> {
+    Some(memory()?.free)
+}
+
 fn memory() -> Option<Availability> {
     let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
     Some(Availability {
@@ -141,9 +152,9 @@ fn memory() -> Option<Availability> {
 
 /// The memory available under the combined limit of all pods. Pods can reach that limit while the
 /// host's reserved memory is still free.
-fn allocatable_memory(cgroups: &Layout) -> Option<Availability> {
+fn allocatable_memory(cgroups: &Layout, swappable_bytes: u64) -> Option<Availability> {
     let total = cgroups.memory_max()?;
-    let free = total.saturating_sub(cgroups.memory_used()?);
+    let free = total.saturating_sub(cgroups.memory_used()?) + swappable_bytes;
     Some(Availability { free, total, threshold_max: MEMORY_BYTES_THRESHOLD_MAX })
 }
 

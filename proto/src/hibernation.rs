@@ -233,7 +233,7 @@ pub fn is_stopped_after_hibernation(pod: &Pod) -> bool {
 /// Returns the spec without CPU and memory: what a hibernated pod needs of a node.
 #[must_use]
 pub fn without_compute(spec: &PodSpec) -> PodSpec {
-    let mut spec = PodSpec { overhead: None, ..spec.clone() };
+    let mut spec = PodSpec { overhead: None, counts_init_containers: false, ..spec.clone() };
     let of_containers = spec.containers.iter_mut().map(|container| &mut container.resources);
     for Resources { requests, limits } in of_containers.chain([&mut spec.resources]).flatten() {
         for list in [requests, limits].into_iter().flatten() {
@@ -276,6 +276,16 @@ pub fn obstacle(spec: &PodSpec) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Whether the pod's owner lets a node that is short of memory hibernate it now.
+#[must_use]
+pub fn is_allowed_under_pressure(pod: &Pod) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let is_idle = crate::lifetime::suspension(pod) == Some(crate::lifetime::Suspension::Idle);
+    let is_allowed = spec.hibernation.as_ref().is_some_and(|policy| policy.on_preemption)
+        || (is_idle && spec.idle.as_ref().is_some_and(|idle| idle.hibernate_after_seconds > 0));
+    is_allowed && obstacle(spec).is_none() && failure(pod).is_none()
 }
 
 /// Returns whether several containers of the pod run at the same time, not counting debug containers.

@@ -64,6 +64,7 @@ fn protect_from_oom_killer() {
 }
 
 async fn run(config: Config, agents_runtime: Handle) -> ExitCode {
+    boss_base::swap::protect_process();
     if let Some(files) = open_files::raise_limit().filter(|files| *files < CONNECTIONS_MAX as u64) {
         tracing::warn!(
             files,

@@ -7,6 +7,7 @@ mod firewall;
 mod host;
 mod installation;
 mod readiness;
+mod swap;
 
 use serde::Serialize;
 
@@ -124,12 +125,17 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
     Ok(if report.count(Status::Error) > 0 { Exit::Failed } else { Exit::Ok })
 }
 
-/// Prints the host problems that will keep pods from working on this machine.
+/// Prints the host problems that will keep pods from working on this machine, and advice on swap.
 pub(super) async fn warn_about_problems(machine: &Machine) {
     let findings = [host::check(machine), Box::pin(readiness::check(machine)).await].concat();
-    for finding in findings.iter().filter(|finding| finding.status >= Status::Warning) {
+    for finding in &findings {
+        let level = match finding.status {
+            Status::Warning | Status::Error => "warning",
+            Status::Skipped if finding.check == swap::NAME => "note",
+            Status::Skipped | Status::Ok => continue,
+        };
         let fix = output::clean(finding.fix.as_deref().unwrap_or_default());
-        terminal::note(&format!("warning: {}\n  fix: {fix}", output::clean(&finding.message)));
+        terminal::note(&format!("{level}: {}\n  fix: {fix}", output::clean(&finding.message)));
     }
 }
 

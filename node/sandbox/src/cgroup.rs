@@ -8,9 +8,11 @@
 mod capacity;
 mod disk;
 mod freezer;
+mod memory;
 mod parent;
 mod processes;
 mod reader;
+mod resize;
 mod unified;
 mod usage;
 
@@ -25,11 +27,15 @@ use crate::spec::Limits;
 pub use capacity::CgroupCapacity;
 pub use disk::is_physical_disk;
 pub use freezer::Freezer;
+pub use memory::MemoryUsage;
 pub use parent::parent_for_runtime;
 pub use processes::descendants_usage;
 pub use reader::UsageReader;
+pub use resize::resize;
 pub use unified::SetupError;
-pub use usage::{MemoryStats, UnbackedMemory, Usage, anonymous_bytes, unbacked_memory, usage};
+pub use usage::{
+    MemoryStats, UnbackedMemory, Usage, anonymous_bytes, cpu_time, unbacked_memory, usage,
+};
 
 /// A cgroup to create and join, with the settings to write first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +64,8 @@ impl Cgroup {
     }
 
     /// Returns whether this is a v2 cgroup.
-    pub(crate) fn is_unified(&self) -> bool {
+    #[must_use]
+    pub fn is_unified(&self) -> bool {
         self.join == JOIN_V2
     }
 
@@ -321,6 +328,10 @@ pub fn create(group: &Cgroup) -> io::Result<()> {
     create_with_parent(&group.dir).map_err(|error| with_path(&group.dir, error))?;
     unified::enable_controllers(&group.dir, &group.controllers)?;
     parent::limit_memory(group);
+    if group.limits_memory() {
+        // The agent allows swapping later, unless Secrets could reach a disk.
+        group.set_swap_limit(Some(0));
+    }
     for (name, value) in &group.settings {
         let path = group.dir.join(name);
         // Swap accounting can be disabled at kernel build or boot time.

@@ -100,6 +100,11 @@ impl Activity {
         })
     }
 
+    /// Whether the pod runs, or is about to.
+    pub(crate) fn is_awake(&self) -> bool {
+        matches!(self.0.borrow().wake_state, WakeState::Active | WakeState::Waking)
+    }
+
     pub(crate) fn set(&self, wake_state: WakeState) {
         self.0.send_modify(|state| state.wake_state = wake_state);
     }

@@ -21,9 +21,10 @@ mod orphans;
 mod pod;
 mod preparation;
 mod protected_files;
-mod pull_secrets;
+pub(super) mod pull_secrets;
 pub mod reconcile;
 mod remote;
+mod resize;
 pub mod resources;
 pub mod restart;
 mod sandbox_tasks;
@@ -222,6 +223,7 @@ impl Engine {
         let token = self.deps.tasks.token();
         let mut counts = tokio::time::interval(COUNT_INTERVAL);
         counts.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut read_failures = self.deps.resources.read_failures();
         let mut is_count_stale = false;
         loop {
             tokio::select! {
@@ -232,6 +234,7 @@ impl Engine {
                     continue;
                 }
                 Some(item) = items.recv() => self.handle_item(item),
+                Some(failure) = read_failures.recv() => self.fail_for_image(&failure),
                 Some(request) = self.evictions.recv() => self.handle_eviction(request),
                 Some(request) = self.file_requests.recv() => self.handle_file_request(request),
                 Some(message) = self.messages.recv() => self.handle_message(message)?,
@@ -366,6 +369,7 @@ impl Engine {
     fn handle_deleted(&mut self, uid: &Uid) {
         self.desired.remove(uid);
         self.deps.index.usage.update(uid, None);
+        self.deps.index.memory.track(uid, None);
         self.deps.resources.set_desired(uid, None);
         self.credentials.forget(uid);
         match self.pods.get(uid).map(Pod::phase) {
@@ -396,6 +400,7 @@ impl Engine {
         // This wakes the calls that confirm a change, which need the tracked credentials.
         self.deps.resources.set_desired(uid, self.desired.get(uid));
         self.deps.index.usage.update(uid, self.desired.get(uid).map(|pod| &**pod));
+        self.deps.index.memory.track(uid, self.desired.get(uid));
         if let Some(provider) = self.unsupported.get(uid) {
             let message = format!(
                 "the pod has a sandbox of provider {provider}, which this agent does not have: the pod is not started, stopped or \
@@ -443,6 +448,7 @@ impl Engine {
         if self.has_listed && self.pods.get(uid).is_some_and(Pod::has_new_container) {
             self.sync_pod(uid);
         }
+        self.sync_size(uid);
         self.sync_hibernation(uid);
     }
 

@@ -20,13 +20,15 @@ use boss_proto::{
     features::Feature,
     ids::{Incarnation, NodeName, Uid},
     object::Resource,
-    quantity::Bytes,
+    prefix::RANGES_PER_NODE_MAX,
+    quantity::{Bytes, MilliCpu},
     v1,
 };
 
 use boss_sandbox::cgroup::{CgroupCapacity, Layout};
 use tokio::sync::watch;
 
+use super::memory::MemoryState;
 use crate::{
     agent::{
         providers::Providers,
@@ -65,6 +67,8 @@ pub struct Registration {
     pub state_dir: PathBuf,
     /// The share of the machine that is available to pods.
     pub cgroup_capacity: CgroupCapacity,
+    /// The ratio of allocatable CPU to the capacity.
+    pub cpu_overcommit: u64,
     /// The cgroup layout for pods, including their combined memory limit.
     pub cgroups: Layout,
     /// The node's address.
@@ -89,6 +93,8 @@ pub struct Registration {
     pub is_state_intact: Arc<OnceLock<bool>>,
     /// The resource pressures at the last check.
     pub pressures: Pressures,
+    /// The measured memory.
+    pub memory: MemoryState,
 }
 
 /// Another agent has claimed the node and runs its pods.
@@ -156,7 +162,7 @@ impl Registration {
         loop {
             tokio::select! {
                 () = tokio::time::sleep(RESYNC_INTERVAL) => {}
-                pressures = pressures_changed(&self.state_dir, &self.cgroups, &self.pressures) => {
+                pressures = pressures_changed(&self.state_dir, &self.cgroups, &self.memory, &self.pressures) => {
                     self.pressures = pressures;
                     // A provider that failed for lack of disk or memory may work again.
                     self.providers.trigger_checks();
@@ -211,6 +217,11 @@ impl Registration {
         let mut status = merge(self.status(claim), current.status.as_ref());
         let now_seconds = i64::try_from(self.clock.unix_millis() / 1_000).unwrap_or(i64::MAX);
         pressure::write_conditions(&mut status.conditions, &self.pressures, now_seconds);
+        images::write_condition(
+            &mut status.conditions,
+            self.images.lazy_loading_problem(),
+            now_seconds,
+        );
         network::write_conditions(&mut status.conditions, &self.networks.problems(), now_seconds);
         if current.status.as_ref() != Some(&status) {
             current.status = Some(status);
@@ -270,8 +281,12 @@ impl Registration {
         }
         let cache_mounts = self.images.cache_mount_sizes().into_iter();
         let AgentIdentity { state_id, boot_id } = self.identity.clone();
+        let mut allocatable = host::allocatable(&capacity, &self.cgroups);
+        if let Ok(MilliCpu(millis)) = allocatable.cpu.parse() {
+            allocatable.cpu = MilliCpu(millis.saturating_mul(self.cpu_overcommit)).to_string();
+        }
         v1::NodeStatus {
-            allocatable: Some(host::allocatable(&capacity, &self.cgroups)),
+            allocatable: Some(allocatable),
             capacity: Some(capacity),
             runtime_capabilities: Some(v1::RuntimeCapabilities { providers }),
             conditions: Vec::new(),
@@ -281,7 +296,14 @@ impl Registration {
             cache_mounts: cache_mounts
                 .map(|(name, bytes)| (name, Bytes(bytes).to_string()))
                 .collect(),
-            pod_cidrs: self.networks.pod_cidr().iter().map(ToString::to_string).collect(),
+            pod_cidrs: self
+                .networks
+                .pod_cidr()
+                .into_iter()
+                .flat_map(network::Range::prefixes)
+                .map(|prefix| prefix.to_string())
+                .collect(),
+            pod_ranges_max: RANGES_PER_NODE_MAX as u32,
             pod_addresses: self.networks.addresses_in_use(),
             wireguard_public_key: self.networks.wireguard_public_key().into(),
         }
@@ -328,10 +350,15 @@ pub(crate) fn labels(
 }
 
 /// Resolves when the set of resource pressures changes.
-async fn pressures_changed(state_dir: &Path, cgroups: &Layout, previous: &Pressures) -> Pressures {
+async fn pressures_changed(
+    state_dir: &Path,
+    cgroups: &Layout,
+    memory: &MemoryState,
+    previous: &Pressures,
+) -> Pressures {
     loop {
         tokio::time::sleep(PRESSURE_INTERVAL).await;
-        let current = pressure::measure(state_dir, cgroups, previous);
+        let current = pressure::measure(state_dir, cgroups, memory.swappable_bytes(), previous);
         if !current.keys().eq(previous.keys()) {
             let pressures = current.values().map(String::as_str).collect::<Vec<_>>().join("; ");
             if pressures.is_empty() {

@@ -264,6 +264,7 @@ impl<'a> OpenSession<'a> {
             sequence: self.sequence,
             sent_at_boottime_ms: u64::try_from(boottime).unwrap_or(u64::MAX),
             running_sandboxes: self.sessions.running.load(Ordering::Relaxed),
+            memory: self.sessions.index.memory.report(),
         });
         // A server that reads nothing for two intervals is considered dead.
         match timeout(self.heartbeat_interval * 2, self.outbound.send(from_node(heartbeat))).await {

@@ -41,6 +41,7 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
             &read("/proc/self/mounts"),
             &read("/sys/fs/cgroup/cgroup.controllers"),
         ));
+        findings.push(super::swap::check());
         findings.push(check_nft());
         let configured_mtu =
             machine.setting(Service::Node, "network.mtu").and_then(|value| value.as_integer());

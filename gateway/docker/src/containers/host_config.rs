@@ -130,7 +130,7 @@ impl HostConfig {
     pub(super) fn warnings(&self) -> Vec<&'static str> {
         let allows_swap = self.memory_swap.cast_unsigned() > self.memory && self.memory > 0;
         let swap =
-            allows_swap.then_some("MemorySwap: a container with a memory limit gets no swap");
+            allows_swap.then_some("MemorySwap: a container gets no swap beyond its memory limit");
         let rotates = !self.log_config.config.is_empty();
         let logs = rotates.then_some("LogConfig: logs are rotated by the limits of the node");
         swap.into_iter().chain(logs).collect()
@@ -220,7 +220,7 @@ impl HostConfig {
         Ok(())
     }
 
-    fn resources(&self) -> Result<Option<v1::Resources>> {
+    pub(super) fn resources(&self) -> Result<Option<v1::Resources>> {
         let quota = u64::try_from(self.cpu_quota).unwrap_or(0).saturating_mul(1_000);
         let quota_millis = quota.div_ceil(self.cpu_period.unwrap_or(CPU_PERIOD).max(1));
         let millis = self.nano_cpus.div_ceil(1_000_000).max(quota_millis);

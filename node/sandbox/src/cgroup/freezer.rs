@@ -1,4 +1,4 @@
-//! Freezes and thaws the processes of a sandbox, and moves their memory to swap.
+//! Freezes and thaws the processes of a sandbox.
 //!
 //! On v2 the sandbox's own cgroup is frozen. Otherwise its processes are moved into a freezer
 //! cgroup when they are first frozen, so that starts and commands do not pay for joining another
@@ -13,12 +13,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cgroup, Layout, Mount, SWAP_LIMITS, Version, create_with_parent, existing_base, members,
-    own_path, remove_dir, subgroups, trial_name,
+    Cgroup, Layout, Mount, Version, create_with_parent, existing_base, members, own_path,
+    remove_dir, subgroups, trial_name,
 };
-
-/// The amount of memory to reclaim with one write. A thaw stops the reclaim between two writes.
-const RECLAIM_STEP: u64 = 32 << 20;
 
 /// A cgroup in a hierarchy that supports freezing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,40 +115,6 @@ impl Freezer {
         remove_dir(&self.dir)
     }
 
-    /// Moves the memory of frozen `groups` to swap, on a best-effort basis. Does nothing without
-    /// swap: the kernel drops file pages when it needs to, and dropping them now would only slow
-    /// down the resume. Blocks.
-    pub fn reclaim(&self, groups: &[Cgroup]) {
-        let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
-        if swaps.lines().count() < 2 {
-            return;
-        }
-        for group in groups {
-            if group.is_unified() {
-                self.reclaim_unified(group)
-            } else {
-                // Only the cgroup of the memory controller has this file.
-                drop(fs::write(group.dir.join("memory.force_empty"), "1"))
-            }
-        }
-    }
-
-    fn reclaim_unified(&self, group: &Cgroup) {
-        let reclaim = group.dir.join("memory.reclaim");
-        let swap = group.dir.join(SWAP_LIMITS[1]);
-        // A sandbox with a memory limit may not swap while it runs, so lift that limit for now.
-        // Restoring it swaps nothing in.
-        let limit = group.settings.iter().find(|(name, _)| name == SWAP_LIMITS[1]);
-        if limit.is_some() {
-            let _ = fs::write(&swap, "max");
-        }
-        // The write fails when less than one step is left, after reclaiming that remainder.
-        while self.is_frozen() && fs::write(&reclaim, RECLAIM_STEP.to_string()).is_ok() {}
-        if let Some((_, value)) = limit {
-            let _ = fs::write(&swap, value);
-        }
-    }
-
     fn control(&self) -> PathBuf {
         self.dir.join(if self.is_unified { "cgroup.freeze" } else { "freezer.state" })
     }
@@ -184,7 +147,7 @@ fn is_removed(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error())
 }
 
-fn members_below(dir: &Path) -> BTreeSet<u32> {
+pub(super) fn members_below(dir: &Path) -> BTreeSet<u32> {
     subgroups(dir).iter().flat_map(|child| members(child)).chain(members(dir)).collect()
 }
 

@@ -26,10 +26,16 @@ impl Layout {
     /// The working set of all sandboxes together, or `None` if there is no sandbox.
     #[must_use]
     pub fn memory_used(&self) -> Option<u64> {
+        working_set(&self.memory_parent()?)
+    }
+
+    /// The cgroup that accounts for the memory of all sandboxes. It exists only while they do.
+    #[must_use]
+    pub fn memory_parent(&self) -> Option<Cgroup> {
         let is_v1 = self.v1.iter().any(|(controller, _)| *controller == Controller::Memory);
         let join = if is_v1 { JOIN_V1 } else { JOIN_V2 };
         let dir = self.parent_of(Controller::Memory)?;
-        working_set(&Cgroup { dir, join: join.into(), ..Cgroup::default() })
+        Some(Cgroup { dir, join: join.into(), ..Cgroup::default() })
     }
 }
 

@@ -88,7 +88,9 @@ pub fn unbacked_memory(groups: &[Cgroup]) -> Option<UnbackedMemory> {
     })
 }
 
-pub(super) fn cpu_time(group: &Cgroup) -> Option<Duration> {
+/// Reads the CPU time. Returns `None` unless the cgroup accounts for it.
+#[must_use]
+pub fn cpu_time(group: &Cgroup) -> Option<Duration> {
     if group.is_unified() {
         field(&read_text(group.dir.join("cpu.stat"))?, "usage_usec").map(Duration::from_micros)
     } else {
@@ -118,7 +120,7 @@ pub(super) fn memory_stats(group: &Cgroup, total_bytes: u64) -> Option<(u64, Mem
     Some((total_bytes.saturating_sub(inactive?), stats))
 }
 
-fn read_number(group: &Cgroup, file: &str) -> Option<u64> {
+pub(super) fn read_number(group: &Cgroup, file: &str) -> Option<u64> {
     read_text(group.dir.join(file))?.trim().parse().ok()
 }
 

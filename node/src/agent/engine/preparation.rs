@@ -34,6 +34,7 @@ pub(super) struct Preparation {
     pub(super) sources: Sources,
     pub(super) resources: PodResources,
     pub(super) providers: Providers,
+    pub(super) memory: crate::agent::memory::MemoryState,
     pub(super) reply: Reply,
 }
 
@@ -45,6 +46,7 @@ impl Preparation {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
+            self.memory.delay_start(&self.spec.limits).await;
             let timer = PhaseTimer::start(self.runtime.description().class());
             let wake = self.resources.wake_state(&*self.runtime, &self.spec.id.pod_uid());
             let start = if wake.is_some() { Start::Wake } else { Start::New };

@@ -117,6 +117,7 @@ impl SandboxTasks {
             sources: self.settings.sources.clone(),
             resources: self.settings.resources.clone(),
             providers: self.settings.providers.clone(),
+            memory: self.settings.index.memory.clone(),
             reply: self.reply(pod, container.attempt),
         };
         let context = container.phase_span.context();

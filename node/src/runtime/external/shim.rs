@@ -79,7 +79,9 @@ pub(super) struct CgroupLimits {
 }
 
 impl CgroupLimits {
-    fn from_limits(limits: &Limits, overhead: &Overhead) -> Self {
+    pub(super) fn from_limits(limits: &Limits, engine: &Engine) -> Self {
+        let is_gvisor = matches!(engine, Engine::Oci(runtime) if runtime.is_gvisor);
+        let overhead = if is_gvisor { GVISOR_OVERHEAD } else { AGENT_OVERHEAD };
         let quota = |millis: u64| (millis.saturating_mul(CPU_PERIOD_US) / 1_000).max(1_000);
         Self {
             memory_bytes: limits
@@ -171,15 +173,13 @@ async fn start(dir: &Path) -> io::Result<(Started, Vec<Cgroup>)> {
     let Workload::Container(container) = &plan.spec.workload else {
         return Err(io::Error::other("the plan has no container"));
     };
-    let is_gvisor = matches!(&launch.engine, Engine::Oci(runtime) if runtime.is_gvisor);
-    let overhead = if is_gvisor { GVISOR_OVERHEAD } else { AGENT_OVERHEAD };
     let spec = ContainerSpec {
         dir,
         name: name(&plan.spec.id, dir),
         launch: &launch,
         container,
         working_dir: Path::new("/").join(plan.spec.working_dir.as_deref().unwrap_or_default()),
-        resources: CgroupLimits::from_limits(&plan.spec.limits, &overhead),
+        resources: CgroupLimits::from_limits(&plan.spec.limits, &launch.engine),
         cgroup_parent: cgroup::parent_for_runtime(&launch.cgroups),
     };
     // Creating these cgroups sets up the parent cgroup, and prevents its removal until the
@@ -202,6 +202,7 @@ async fn start(dir: &Path) -> io::Result<(Started, Vec<Cgroup>)> {
             "the runtime created no cgroup for the container on this machine",
         ));
     }
+    groups.iter().for_each(|group| group.set_swap_limit(Some(0)));
     // Runtimes get no disk limits, and each converts CPU shares to a weight by its own formula.
     let settings = launch.cgroups.iter().flat_map(|group| &group.settings);
     let is_set_by_node =

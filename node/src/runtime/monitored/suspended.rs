@@ -97,13 +97,7 @@ impl Monitored {
         match self.provider.suspension() {
             Suspension::Unsupported => Err(stop_failed("the provider does not support suspension")),
             Suspension::Custom(suspender) => suspender.suspend(&dir).await,
-            Suspension::Freezer => {
-                let (freezer, groups) = self.freezer(id).ok_or_else(no_freezer)?;
-                self.freeze_all(&freezer, &groups, None).await?;
-                // Not awaited: a resume must not queue behind memory reclaim.
-                drop(tokio::task::spawn_blocking(move || freezer.reclaim(&groups)));
-                Ok(())
-            }
+            Suspension::Freezer => self.freeze_in_place(id).await.map(drop),
         }
     }
 
@@ -161,7 +155,7 @@ impl Monitored {
 
     /// Waits for an external runtime to create the container and its cgroups. A slowly starting
     /// sandbox counts as running before they exist.
-    async fn await_container(&self, id: &SandboxId) -> Result<(), Error> {
+    pub(super) async fn await_container(&self, id: &SandboxId) -> Result<(), Error> {
         let is_missing = || -> Result<bool, Error> {
             let plan = self.read_plan(id)?;
             let lacks_cgroups =

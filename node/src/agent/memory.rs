@@ -1,0 +1,92 @@
+//! Handles memory pressure in steps: reclaims from idle sandboxes, delays starts, has the leader
+//! hibernate or move pods, and leaves the rest to the OOM killer. This file has the state that the
+//! manager's thread shares with the agent.
+
+mod manager;
+mod policy;
+mod tracked;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use boss_base::metric_definitions::node::DELAYED_STARTS;
+use boss_proto::{ids::Uid, intent::PodPhase, lifetime, v1};
+use boss_sandbox::spec::Limits;
+use tokio::sync::watch;
+
+pub(crate) use self::manager::MemoryManager;
+
+/// The interval between starts while memory is short.
+const START_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The memory state of the node. Clones share it.
+#[derive(Clone, Default)]
+pub struct MemoryState(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    pods: Mutex<BTreeMap<Uid, Arc<v1::Pod>>>,
+    /// Whether a pod has started, ended, or been suspended or resumed since the manager last looked.
+    has_pod_changed: AtomicBool,
+    measurement: watch::Sender<Measurement>,
+    start_queue: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Measurement {
+    report: Option<v1::NodeMemory>,
+    swappable_bytes: u64,
+}
+
+impl Measurement {
+    fn is_short(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.available_bytes == 0)
+    }
+}
+
+impl MemoryState {
+    /// Records the current object of a pod, or its deletion.
+    pub(crate) fn track(&self, uid: &Uid, pod: Option<&Arc<v1::Pod>>) {
+        let Some(pod) = pod else { return drop(self.pods().remove(uid)) };
+        let previous = self.pods().insert(uid.clone(), Arc::clone(pod));
+        let state = |pod: &v1::Pod| (PodPhase::of(pod), lifetime::suspension(pod));
+        if previous.as_deref().map(state) != Some(state(pod)) {
+            self.0.has_pod_changed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The latest measurement, for heartbeats.
+    pub(crate) fn report(&self) -> Option<v1::NodeMemory> {
+        self.0.measurement.borrow().report.clone()
+    }
+
+    /// The memory that swapping can free.
+    pub(crate) fn swappable_bytes(&self) -> u64 {
+        self.0.measurement.borrow().swappable_bytes
+    }
+
+    /// While memory is short, spaces out the starts of containers that can exceed their request.
+    pub(crate) async fn delay_start(&self, limits: &Limits) {
+        let is_guaranteed = limits.memory_bytes_max.is_some_and(|limit| {
+            limits.memory_bytes_requested.is_none_or(|request| request >= limit)
+        });
+        if is_guaranteed || !self.0.measurement.borrow().is_short() {
+            return;
+        }
+        metrics::counter!(DELAYED_STARTS).increment(1);
+        let _turn = self.0.start_queue.lock().await;
+        let mut measurements = self.0.measurement.subscribe();
+        let relieved = measurements.wait_for(|measurement| !measurement.is_short());
+        let _ = tokio::time::timeout(START_INTERVAL, relieved).await;
+    }
+
+    fn pods(&self) -> MutexGuard<'_, BTreeMap<Uid, Arc<v1::Pod>>> {
+        self.0.pods.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
