@@ -165,6 +165,13 @@ impl<'a> Call<'a> {
             }
             Err(_elapsed) => {
                 let waited = self.deadlines.attempt;
+                // When a burst of streams has made every server slow, retries at the same pace would
+                // all time out too.
+                if self.response_kind == ResponseKind::Stream
+                    && self.state.failures + 1 >= self.shared.servers.len()
+                {
+                    self.deadlines.attempt = waited.saturating_mul(3);
+                }
                 AttemptError::Lost(Detail::new(format!(
                     "{} did not answer within {waited:?}",
                     picked.address()

@@ -15,7 +15,10 @@ use std::sync::Arc;
 use axum::body::Body;
 use boss_base::{clock::Clock, tasks::Tasks};
 use boss_client::Client;
-use boss_proto::intent::SandboxClass;
+use boss_proto::{
+    intent::SandboxClass,
+    quantity::{Bytes, MilliCpu},
+};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response, StatusCode, request::Parts};
 use serde_json::json;
@@ -32,11 +35,27 @@ pub struct Settings {
     pub class: SandboxClass,
     /// The image of E2B's templates `base` and `code-interpreter-v1`.
     pub e2b_image: String,
+    /// The CPU that a sandbox reserves, unless its limit is lower.
+    pub cpu_request: MilliCpu,
+    /// The memory that a sandbox reserves, unless its limit is lower.
+    pub memory_request: Bytes,
 }
 
 impl Settings {
     /// The default of [`Settings::e2b_image`]. E2B's SDK needs bash, and `run_code` python3.
     pub const E2B_IMAGE: &str = "python:3.12";
+
+    /// Parses a CPU request. A request of 0 would reserve the whole limit.
+    pub fn parse_cpu_request(text: &str) -> Result<MilliCpu, String> {
+        let request = text.parse().ok().filter(|MilliCpu(millis)| *millis > 0);
+        request.ok_or_else(|| format!("must be a quantity of at least 1m, not {text:?}"))
+    }
+
+    /// Parses a memory request.
+    pub fn parse_memory_request(text: &str) -> Result<Bytes, String> {
+        let request = text.parse().ok().filter(|Bytes(bytes)| *bytes >= 1 << 20);
+        request.ok_or_else(|| format!("must be a quantity of at least 1Mi, not {text:?}"))
+    }
 
     /// Parses the name of a class that runs container images.
     pub fn parse_class(text: &str) -> Result<SandboxClass, String> {
@@ -51,7 +70,13 @@ impl Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { class: SandboxClass::Container, e2b_image: Self::E2B_IMAGE.to_owned() }
+        // These sandboxes are mostly idle, so they reserve little.
+        Self {
+            class: SandboxClass::Container,
+            e2b_image: Self::E2B_IMAGE.to_owned(),
+            cpu_request: MilliCpu(10),
+            memory_request: Bytes(32 << 20),
+        }
     }
 }
 

@@ -97,7 +97,12 @@ pub fn serve_sandboxes(
 ) {
     let tasks = api.tasks().clone();
     let ports = ports::Ports { api, client, domain, namespace, certificate };
-    let limits = Limits { backend_idle_timeout: BACKEND_IDLE_TIMEOUT, ..Limits::default() };
+    // All clients have the loopback address.
+    let limits = Limits {
+        connections_per_address: crate::proxy::CONNECTIONS_MAX,
+        backend_idle_timeout: BACKEND_IDLE_TIMEOUT,
+        ..Limits::default()
+    };
     Proxy::new(Arc::new(ports), limits, tasks).listen_with_optional_tls(port);
 }
 

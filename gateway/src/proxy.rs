@@ -33,7 +33,7 @@ pub use self::{
 };
 
 /// The maximum number of connections of one proxy, and of concurrent requests.
-const CONNECTIONS_MAX: usize = 8_192;
+pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 
 /// The services that the proxy needs from the server that runs it.
 pub trait Cluster: Send + Sync + 'static {

@@ -98,6 +98,8 @@ pub struct Config {
     pub trash_retention: Duration,
     /// Bytes of memory that pods may not use. If unset, it depends on the machine's size.
     pub reserved_memory: Option<u64>,
+    /// The factor by which the CPU requests of pods may exceed the node's cores.
+    pub cpu_overcommit: u64,
     /// Whether a clean stop of the agent also stops its sandboxes.
     pub stop_sandboxes_on_exit: bool,
     /// The format of log lines.
@@ -155,6 +157,10 @@ fn read(
     let stop_sandboxes_on_exit = root.flag("stop_sandboxes_on_exit", problems).unwrap_or(false);
     let reserved_memory =
         root.number("reserved_memory_mib", problems).map(|mib| mib.saturating_mul(1 << 20));
+    let cpu_overcommit = root.number("cpu_overcommit", problems).unwrap_or(1);
+    if !(1..=1_000).contains(&cpu_overcommit) {
+        problems.add("cpu_overcommit", "must be from 1 to 1000");
+    }
     let labels = root.section("labels", problems).all_texts(problems);
     check_labels(&labels, problems);
     let tls = read_tls(&mut root, base_dir, problems);
@@ -185,6 +191,7 @@ fn read(
         metrics,
         trash_retention,
         reserved_memory,
+        cpu_overcommit,
         stop_sandboxes_on_exit,
         log_format: log_format?,
         tracing,

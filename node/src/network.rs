@@ -359,7 +359,8 @@ impl Networks {
             node.metadata.as_ref().is_some_and(|metadata| metadata.name == *node_name)
         };
         let node = nodes.iter().find(is_this_node);
-        let assigned = node.and_then(|node| Range::from_prefix(peers::assigned_cidr(node)?));
+        let assigned = node.and_then(|node| peers::assigned_cidr(node));
+        let assigned = assigned.filter(|range| Range::from_prefix(range.prefix()).is_some());
         let peers =
             Peers::from_nodes(nodes.iter().map(|node| &**node), node_name, is_local_address);
         let unreachable = node.and_then(|node| peers.unreachable_reason(node));

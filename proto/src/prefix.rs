@@ -12,6 +12,8 @@ pub const SERVICES: Prefix = Prefix { first: Ipv4Addr::new(10, 207, 0, 0), bits:
 pub const PODS: Prefix = Prefix { first: Ipv4Addr::new(10, 208, 0, 0), bits: 12 };
 /// The prefix length of one node's pod range, enough for about a thousand pods.
 pub const BITS_OF_NODE: u8 = 22;
+/// The maximum number of pod ranges of one node. The addresses in use must fit into its status.
+pub const RANGES_PER_NODE_MAX: usize = 4;
 /// The first and last port of the node port range.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 
@@ -47,6 +49,12 @@ impl Prefix {
     #[must_use]
     pub const fn size(self) -> u64 {
         1 << (32 - self.bits)
+    }
+
+    /// The number of pods that fit: all addresses but the network, gateway and broadcast address.
+    #[must_use]
+    pub const fn pod_capacity(self) -> u64 {
+        self.size().saturating_sub(3)
     }
 
     /// Whether the network contains the address.

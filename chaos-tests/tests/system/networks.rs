@@ -2,6 +2,7 @@
 //! reachable from everywhere.
 
 mod encryption;
+mod ranges;
 
 use std::{
     collections::BTreeSet,

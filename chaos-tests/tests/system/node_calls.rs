@@ -57,7 +57,8 @@ async fn a_caller_gets_no_more_streams_by_using_several_servers() {
     cluster.admin().create(binding).await.expect("the create succeeds");
     let ann: Vec<_> = cluster.server_ids().map(|id| cluster.user_client("ann", id)).collect();
     let mut open = Vec::new();
-    for client in ann.iter().cycle().take(32) {
+    // The pod's first stream is not counted.
+    for client in ann.iter().cycle().take(1 + 32) {
         open.push(follow_log(client, "host").await);
     }
     let mut waiting = Box::pin(follow_log(&ann[0], "host"));

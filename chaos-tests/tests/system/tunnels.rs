@@ -106,7 +106,8 @@ async fn connections_above_the_per_caller_limit_are_rejected_immediately() {
     let mut log = client.logs(follow).await.expect("the logs are readable");
     log.message().await.expect("the log is readable");
 
-    let connections = open(&client, &echo, POD_CONNECTIONS_PER_CALLER_MAX).await;
+    // The pod's first connection is not counted.
+    let connections = open(&client, &echo, POD_CONNECTIONS_PER_CALLER_MAX + 1).await;
     let refused =
         timeout(STALL_TIMEOUT * 10, client.port_forward(echo.port_forward_request(POD))).await;
     let refused = refused.expect("the rejection is immediate").err().expect("the limit is reached");

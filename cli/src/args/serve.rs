@@ -3,7 +3,10 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use boss_gateway::compat::Settings;
-use boss_proto::intent::SandboxClass;
+use boss_proto::{
+    intent::SandboxClass,
+    quantity::{Bytes, MilliCpu},
+};
 use clap::Args;
 
 /// The listeners and sandbox defaults of `bossctl serve`.
@@ -34,6 +37,12 @@ pub struct Serve {
     /// Image of E2B's default templates
     #[arg(long, value_name = "IMAGE", default_value = Settings::E2B_IMAGE)]
     pub e2b_image: String,
+    /// CPU that each sandbox of E2B, BoxRun or fast-sandbox reserves
+    #[arg(long, value_name = "QUANTITY", default_value_t = Settings::default().cpu_request, value_parser = Settings::parse_cpu_request)]
+    pub cpu_request: MilliCpu,
+    /// Memory that each of them reserves
+    #[arg(long, value_name = "QUANTITY", default_value_t = Settings::default().memory_request, value_parser = Settings::parse_memory_request)]
+    pub memory_request: Bytes,
 }
 
 /// Parses `--class`. The servers never see an alias that is given here, so they cannot warn about it.

@@ -62,6 +62,8 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     let random = sealing::random::<20>().map_err(failed)?;
     let key = random.iter().fold("e2b_".to_owned(), |key, byte| format!("{key}{byte:02x}"));
 
+    // Each running command has a connection.
+    boss_base::open_files::raise_limit();
     let tasks = Tasks::new();
     let namespace = session.namespace.clone();
     let tls = args.tls.map(|directory| open_tls(directory, &namespace)).transpose()?;
@@ -69,7 +71,12 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     let api = Api::new(Config {
         client: session.client.clone(),
         access: Access::Owner { namespace: namespace.clone(), key: key.clone(), sandbox_url },
-        settings: Settings { class: args.class, e2b_image: args.e2b_image },
+        settings: Settings {
+            class: args.class,
+            e2b_image: args.e2b_image,
+            cpu_request: args.cpu_request,
+            memory_request: args.memory_request,
+        },
         clock: Arc::new(SystemClock),
         tasks: tasks.clone(),
     });

@@ -88,8 +88,14 @@ async fn nodes(since: Option<u32>, session: &Session) -> Result<Exit, Failure> {
             Some(Body::Node(node)) if node.metadata.as_ref()?.name == name => Some(node),
             _ => None,
         });
-        let resources = node.and_then(|node| node.status.as_ref()?.allocatable.as_ref());
-        resources.and_then(|quantities| Amounts::try_from(quantities).ok()).unwrap_or_default()
+        let status = node.and_then(|node| node.status.as_ref());
+        let amounts = status.and_then(|status| {
+            let allocatable = Amounts::try_from(status.allocatable.as_ref()?).ok()?;
+            // The allocatable CPU may be overcommitted.
+            let cores = status.capacity.as_ref().and_then(|capacity| capacity.cpu.parse().ok());
+            Some(Amounts { cpu: cores.unwrap_or(allocatable.cpu), ..allocatable })
+        });
+        amounts.unwrap_or_default()
     };
     let names = nodes.iter().filter_map(|node| Some(node.metadata()?.name.clone())).collect();
     let (responses, exit) =

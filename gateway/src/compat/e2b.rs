@@ -14,8 +14,10 @@ mod metrics;
 mod network;
 mod problem;
 mod process;
+mod queue;
 mod sandboxes;
 mod secrets;
+mod start_limit;
 mod templates;
 mod tokens;
 mod transfer;
@@ -53,6 +55,7 @@ pub(super) struct E2bState {
     watchers: watchers::Watchers,
     warm: warm::WarmSandboxes,
     large_requests: Semaphore,
+    starts: start_limit::StartLimit,
 }
 
 impl E2bState {
@@ -62,6 +65,7 @@ impl E2bState {
             watchers: watchers::Watchers::default(),
             warm: warm::WarmSandboxes::default(),
             large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
+            starts: start_limit::StartLimit::default(),
         }
     }
 }

@@ -20,9 +20,6 @@ use super::{Api, Settings};
 
 /// The label that names the API which created an object.
 pub(super) const API_LABEL: &str = "boss.dev/api";
-/// The resource request in millicores and MiB. These sandboxes are mostly idle, so they reserve
-/// little.
-const REQUEST: (u64, u64) = (10, 32);
 /// Limits up to these millicores and MiB are not checked against the nodes, which saves a request
 /// for typical sandboxes.
 const UNCHECKED_LIMITS: (u64, u64) = (2_000, 1_024);
@@ -58,7 +55,10 @@ pub(super) fn new(settings: &Settings, params: &PodParams<'_>) -> v1::Pod {
     for container in &mut spec.containers {
         container.image_pull_policy = "IfNotPresent".to_owned();
         container.resources = Some(v1::Resources {
-            requests: list(params.cpu_millis.min(REQUEST.0), params.memory_mib.min(REQUEST.1)),
+            requests: list(
+                params.cpu_millis.min(settings.cpu_request.0),
+                params.memory_mib.min(settings.memory_request.0.div_ceil(1 << 20)),
+            ),
             limits: list(params.cpu_millis, params.memory_mib),
         });
     }

@@ -14,6 +14,10 @@ pub const KEYS: &[(&str, &str)] = &[
         "reserved_memory_mib",
         "memory that is reserved for the system, the agent and a server, and that pods cannot use; default 256 plus 5% of the memory, at most 4096 or a quarter of it",
     ),
+    (
+        "cpu_overcommit",
+        "factor by which the CPU requests of pods may exceed the node's cores, a whole number from 1 (default) to 1000",
+    ),
     ("tls.certificate", "the node's certificate file"),
     ("tls.key", "its private key file, readable by its owner only"),
     ("tls.ca", "the cluster's CA certificates"),
@@ -115,8 +119,21 @@ pub const KEYS: &[(&str, &str)] = &[
     ("images.prune_to_percent", "disk usage at which pruning stops; default 80"),
     (
         "images.cache_mib",
-        "total unpacked size of pulled images above which unused ones are removed, in MiB; default 0, no limit",
+        "size of pulled layers and lazily loaded content above which the least recently used are removed, in MiB; default 0, no limit",
     ),
+    (
+        "images.index_min_mib",
+        "unpacked size from which an image is indexed at its first use, in MiB; default 64",
+    ),
+    (
+        "images.peer_port",
+        "TCP port on which other nodes fetch image content; default 0, any free port",
+    ),
+    (
+        "images.serve_peers",
+        "false opens no such port, and the servers relay the content; default true",
+    ),
+    ("images.lazy", "whether indexed images are loaded on demand; default true"),
     ("images.unpacked_bytes_max", "maximum unpacked size of one layer; default 64 GiB"),
     (
         "images.registries.NAME.plain_http",

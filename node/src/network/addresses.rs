@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use boss_proto::prefix::{BITS_OF_NODE, BadPrefix, PODS, Prefix};
+use boss_proto::prefix::{BITS_OF_NODE, BadPrefix, PODS, Prefix, RANGES_PER_NODE_MAX};
 use serde::{Deserialize, Serialize};
 
 /// The shortest prefix. Link names have room for the pod numbers of a range of this size.
@@ -13,9 +13,22 @@ const BITS_ALLOWED: std::ops::RangeInclusive<u8> = BITS_MIN..=BITS_MAX;
 /// addresses, which are not routed outside.
 const PREFIX_V6: [u16; 6] = [0xfd0b, 0x055e, 0, 0, 0, 0];
 
-/// The pod CIDR of one node. The first usable address is the node's own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Range(Prefix);
+/// The pod CIDRs of one node. The first usable address of the primary one is the node's own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Range {
+    // Earlier releases stored only this prefix.
+    #[serde(flatten)]
+    primary: Prefix,
+    /// The CIDRs that were added later, in that order. Pod numbers continue through them.
+    #[serde(default)]
+    additional: [Option<Prefix>; RANGES_PER_NODE_MAX - 1],
+}
+
+impl From<Prefix> for Range {
+    fn from(primary: Prefix) -> Self {
+        Self { primary, additional: Default::default() }
+    }
+}
 
 /// The addresses of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,13 +93,39 @@ impl Range {
     /// Returns `None` if the prefix is too large or too small for the pods of one node.
     #[must_use]
     pub fn from_prefix(prefix: Prefix) -> Option<Self> {
-        BITS_ALLOWED.contains(&prefix.bits()).then_some(Self(prefix))
+        BITS_ALLOWED.contains(&prefix.bits()).then_some(prefix.into())
     }
 
-    /// The range as a prefix.
+    /// The primary CIDR.
     #[must_use]
     pub fn prefix(self) -> Prefix {
-        self.0
+        self.primary
+    }
+
+    /// All CIDRs, beginning with the primary one.
+    pub fn prefixes(self) -> impl Iterator<Item = Prefix> {
+        std::iter::once(self.primary).chain(self.additional.into_iter().flatten())
+    }
+
+    /// Adds a CIDR, unless it overlaps the range, has an invalid size, or is one too many.
+    pub(super) fn with(mut self, prefix: Prefix) -> Self {
+        if BITS_ALLOWED.contains(&prefix.bits())
+            && self.is_free(&[prefix])
+            && let Some(slot) = self.additional.iter_mut().find(|slot| slot.is_none())
+        {
+            *slot = Some(prefix);
+        }
+        self
+    }
+
+    pub(super) fn contains(self, address: Ipv4Addr) -> bool {
+        self.prefixes().any(|prefix| prefix.contains(address))
+    }
+
+    /// Whether this range is `other`, or `other` with more CIDRs.
+    pub(super) fn includes(self, other: Self) -> bool {
+        self.primary == other.primary
+            && other.prefixes().all(|prefix| self.prefixes().any(|own| own == prefix))
     }
 
     /// Chooses a range that overlaps none of the `taken` networks. `seed` picks the starting point,
@@ -95,58 +134,90 @@ impl Range {
         let parts: Vec<Prefix> = PODS.parts(BITS_OF_NODE).collect();
         let start = seed as usize % parts.len();
         let rotated = parts[start..].iter().chain(&parts[..start]);
-        rotated.copied().map(Self).find(|range| range.is_free(taken))
+        rotated.copied().map(Self::from).find(|range| range.is_free(taken))
     }
 
     /// Whether the range overlaps none of these networks.
     pub(super) fn is_free(self, taken: &[Prefix]) -> bool {
-        !taken.iter().any(|other| other.meets(self.0))
+        !taken.iter().any(|other| self.prefixes().any(|prefix| other.meets(prefix)))
     }
 
     /// The node's own addresses, which are the pods' default gateway.
     #[must_use]
     pub fn gateway(&self) -> Addresses {
-        Addresses::from_v4(Ipv4Addr::from_bits(self.0.first().to_bits() + 1))
+        Addresses::from_v4(Ipv4Addr::from_bits(self.primary.first().to_bits() + 1))
     }
 
     /// The number of pod addresses.
     pub(super) fn pod_capacity(&self) -> u32 {
-        // Excludes the network, broadcast and gateway addresses.
-        (1 << (32 - self.0.bits())) - 3
+        self.blocks().map(|(_, numbers)| numbers.end).last().unwrap_or(0)
+    }
+
+    /// The first pod address and the pod numbers of each CIDR.
+    fn blocks(self) -> impl Iterator<Item = (u32, std::ops::Range<u32>)> {
+        self.prefixes().scan(0, |next: &mut u32, prefix| {
+            let start = *next;
+            *next += prefix.pod_capacity() as u32;
+            Some((prefix.first().to_bits() + 2, start..*next))
+        })
     }
 
     /// The addresses of the pod with this number, which must be below [`Range::pod_capacity`].
     pub(super) fn pod(&self, number: u32) -> Addresses {
-        Addresses::from_v4(Ipv4Addr::from_bits(self.0.first().to_bits() + 2 + number))
+        let block = self.blocks().find(|(_, numbers)| numbers.contains(&number));
+        let bits = block.map_or(0, |(first, numbers)| first + (number - numbers.start));
+        Addresses::from_v4(Ipv4Addr::from_bits(bits))
     }
 
     /// The inverse of [`Range::pod`].
     pub(super) fn number_of(&self, address: Ipv4Addr) -> Option<u32> {
-        let number = address.to_bits().checked_sub(self.pod(0).v4.to_bits())?;
-        (number < self.pod_capacity()).then_some(number)
+        self.blocks().find_map(|(first, mut numbers)| {
+            numbers.nth(address.to_bits().checked_sub(first)? as usize)
+        })
     }
 
-    /// The corresponding IPv6 range, as its first address and prefix length.
-    pub(super) fn first_v6(&self) -> (IpAddr, u8) {
-        (Addresses::from_v4(self.0.first()).v6.into(), 96 + self.0.bits())
+    /// The IPv4 and the IPv6 network of each CIDR, as first address and prefix length.
+    pub(super) fn networks(self) -> impl Iterator<Item = [(IpAddr, u8); 2]> {
+        self.prefixes().map(|prefix| {
+            let Addresses { v4, v6 } = Addresses::from_v4(prefix.first());
+            [(v4.into(), prefix.bits()), (v6.into(), 96 + prefix.bits())]
+        })
     }
 
     /// The corresponding IPv6 range, in nftables notation.
     pub(super) fn v6(&self) -> String {
-        let (first, bits) = self.first_v6();
-        format!("{first}/{bits}")
+        set_notation(self.networks().map(|[_, v6]| v6))
     }
+}
+
+/// Formats one network, or a set of several, as nftables does.
+fn set_notation(networks: impl Iterator<Item = (IpAddr, u8)>) -> String {
+    let texts: Vec<String> = networks.map(|(first, bits)| format!("{first}/{bits}")).collect();
+    if texts.len() == 1 { texts.concat() } else { format!("{{ {} }}", texts.join(", ")) }
 }
 
 impl std::fmt::Display for Range {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
+        f.write_str(&set_notation(self.networks().map(|[v4, _]| v4)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stored_range_can_be_extended_and_its_pods_keep_their_addresses() {
+        let stored: Range = serde_json::from_str(r#"{"first":"10.1.0.16","bits":28}"#).unwrap();
+        let added = ["10.1.0.0/28", "10.1.0.0/24", "10.2.0.0/30", "10.3.0.0/27"];
+        let range = added.iter().fold(stored, |range, text| range.with(text.parse().unwrap()));
+        assert_eq!(range.to_string(), "{ 10.1.0.16/28, 10.1.0.0/28, 10.3.0.0/27 }");
+        assert_eq!(range.pod_capacity(), 13 + 13 + 29);
+        assert!((0..13).all(|number| range.pod(number) == stored.pod(number)));
+        assert!((0..55).all(|number| range.number_of(range.pod(number).v4) == Some(number)));
+        let text = serde_json::to_string(&range).unwrap();
+        assert_eq!(serde_json::from_str::<Range>(&text).unwrap(), range);
+    }
 
     #[test]
     fn pod_addresses_follow_the_gateway() {

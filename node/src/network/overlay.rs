@@ -26,7 +26,7 @@ pub(super) const PORT: u16 = 8472;
 const VXLAN_OVERHEAD_BYTES: u32 = 50;
 
 /// A node's pod CIDR and the address of its machine.
-pub(super) type NodeRoute = (Prefix, Ipv4Addr);
+pub(super) type NodeRoute = (Range, Ipv4Addr);
 
 /// The VNI of a node, by which a machine tells its agents apart. It is unique because pod CIDRs
 /// are.
@@ -73,8 +73,16 @@ pub(super) fn reconcile(
     netlink.apply(resize.into_iter().chain(link_up))?;
     let has_v6 = has_v6() && MTUS.contains(&mtu);
     let changes = |route: &NodeRoute| changes(index, &gateway, *route, has_v6);
-    let removals: Vec<_> =
-        previous.difference(routes).flat_map(changes).map(netlink::undo).collect();
+    // A node that has only gained a CIDR keeps its routes, so that no packet is lost.
+    let is_obsolete = |(old, machine): &&NodeRoute| {
+        !routes.iter().any(|(new, other)| other == machine && new.includes(*old))
+    };
+    let removals: Vec<_> = previous
+        .difference(routes)
+        .filter(is_obsolete)
+        .flat_map(changes)
+        .map(netlink::undo)
+        .collect();
     // A node that has moved to another machine has the same routes, which are removed here and must
     // be added again.
     let is_stale = !removals.is_empty();
@@ -87,20 +95,19 @@ pub(super) fn reconcile(
 fn changes(
     link: u32,
     gateway: &Addresses,
-    (prefix, machine): NodeRoute,
+    (range, machine): NodeRoute,
     has_v6: bool,
 ) -> Vec<netlink::Change> {
-    let Some(range) = Range::from_prefix(prefix) else { return Vec::new() };
-    let node = range.gateway();
-    let mut changes = vec![netlink::add_fdb_entry(link, node.mac(), machine.into(), vni(prefix))];
-    let destinations = [(prefix.first().into(), prefix.bits()), range.first_v6()];
-    let next_hops = node.host_prefixes(has_v6).zip(gateway.host_prefixes(has_v6)).zip(destinations);
-    changes.extend(next_hops.flat_map(|(((next, _), (source, _)), destination)| {
-        [
-            netlink::add_neighbour(link, next, node.mac()),
-            netlink::add_route(link, destination, next, source),
-        ]
-    }));
+    let Some(primary) = Range::from_prefix(range.prefix()) else { return Vec::new() };
+    let node = primary.gateway();
+    let mut changes =
+        vec![netlink::add_fdb_entry(link, node.mac(), machine.into(), vni(range.prefix()))];
+    let next_hops = node.host_prefixes(has_v6).zip(gateway.host_prefixes(has_v6));
+    for (family, ((next, _), (source, _))) in next_hops.enumerate() {
+        changes.push(netlink::add_neighbour(link, next, node.mac()));
+        let destinations = range.networks().map(|networks| networks[family]);
+        changes.extend(destinations.map(|network| netlink::add_route(link, network, next, source)));
+    }
     changes
 }
 

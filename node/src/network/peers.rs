@@ -2,7 +2,7 @@
 //! machines' addresses. Built from Node objects. Pure: no I/O.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
@@ -14,8 +14,9 @@ use super::{Range, wireguard};
 /// Another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Peer {
-    /// The node's pod CIDR.
-    prefix: Prefix,
+    /// The node's pod CIDRs.
+    #[serde(rename = "prefix")]
+    range: Range,
     /// The node's IPv4 address, if it has one.
     machine: Option<Ipv4Addr>,
     /// Whether the node's agent runs on this machine too.
@@ -45,28 +46,37 @@ impl Peers {
         };
         let peers = nodes.filter(is_other).filter_map(|node| Peer::from_node(node, &is_local));
         let mut peers: Vec<Peer> = peers.collect();
-        peers.sort_by_key(|peer| peer.prefix);
+        peers.sort_by_key(|peer| peer.range);
         // A hand-written CIDR may overlap another; drop it so that it cannot break the rest.
-        peers.dedup_by(|next, previous| next.prefix.meets(previous.prefix));
+        peers.dedup_by(|next, previous| next.range.prefix().meets(previous.range.prefix()));
+        let mut taken: BTreeSet<Prefix> = peers.iter().map(|peer| peer.range.prefix()).collect();
+        for peer in &mut peers {
+            let additional = peer.range.prefixes().skip(1).filter(|prefix| {
+                let neighbors = [taken.range(..*prefix).next_back(), taken.range(*prefix..).next()];
+                let overlaps = neighbors.into_iter().flatten().any(|other| other.meets(*prefix));
+                !overlaps && taken.insert(*prefix)
+            });
+            peer.range = additional.fold(peer.range.prefix().into(), Range::with);
+        }
         Self(peers)
     }
 
     /// The pod CIDRs of the nodes.
     pub(super) fn prefixes(&self) -> impl Iterator<Item = Prefix> {
-        self.0.iter().map(|peer| peer.prefix)
+        self.0.iter().flat_map(|peer| peer.range.prefixes())
     }
 
     /// The pod CIDR and address of each node on another machine.
-    pub(super) fn remote(&self) -> impl Iterator<Item = (Prefix, Ipv4Addr)> {
+    pub(super) fn remote(&self) -> impl Iterator<Item = (Range, Ipv4Addr)> {
         let remote = self.0.iter().filter(|peer| !peer.is_on_this_machine);
-        remote.filter_map(|peer| Some((peer.prefix, peer.machine?)))
+        remote.filter_map(|peer| Some((peer.range, peer.machine?)))
     }
 
     /// The nodes on other machines that have a WireGuard key.
     pub(super) fn with_keys(&self) -> BTreeMap<wireguard::Key, wireguard::Peer> {
         let remote = self.0.iter().filter(|peer| !peer.is_on_this_machine);
         let peers = remote.filter_map(|peer| {
-            let range = Range::from_prefix(peer.prefix)?;
+            let range = Range::from_prefix(peer.range.prefix()).and(Some(peer.range))?;
             Some((peer.public_key?, wireguard::Peer { machine: peer.machine?, range }))
         });
         peers.collect()
@@ -90,7 +100,7 @@ impl Peers {
 
 impl Peer {
     fn from_node(node: &Node, is_local: impl Fn(IpAddr) -> bool) -> Option<Self> {
-        let prefix = assigned_cidr(node)?;
+        let range = assigned_cidr(node)?;
         let status = node.status.clone().unwrap_or_default();
         let addresses: Vec<IpAddr> =
             status.addresses.iter().filter_map(|text| text.parse().ok()).collect();
@@ -101,11 +111,11 @@ impl Peer {
         let pods = status.pod_addresses.into_iter().map(|entry| {
             let ips = entry.ips.iter().filter_map(|text| text.parse().ok());
             // Ignore addresses outside the node's own CIDR.
-            (entry.namespace, ips.filter(|address| prefix.contains(*address)).collect())
+            (entry.namespace, ips.filter(|address| range.contains(*address)).collect())
         });
         let pods = pods.collect();
         Some(Self {
-            prefix,
+            range,
             machine,
             is_on_this_machine: addresses.into_iter().any(is_local),
             public_key: status.wireguard_public_key[..].try_into().ok(),
@@ -114,10 +124,12 @@ impl Peer {
     }
 }
 
-/// The pod CIDR that the servers have assigned to a node.
+/// The pod CIDRs that the servers have assigned to a node.
 #[must_use]
-pub(super) fn assigned_cidr(node: &Node) -> Option<Prefix> {
-    node.spec.as_ref()?.pod_cidrs.first()?.parse().ok()
+pub(super) fn assigned_cidr(node: &Node) -> Option<Range> {
+    let (primary, additional) = node.spec.as_ref()?.pod_cidrs.split_first()?;
+    let primary = Range::from(primary.parse::<Prefix>().ok()?);
+    Some(additional.iter().filter_map(|text| text.parse().ok()).fold(primary, Range::with))
 }
 
 #[cfg(test)]
@@ -150,7 +162,7 @@ apiVersion: boss.dev/v1\nkind: Node\nmetadata: {name: new}
         let peers = Peers::from_nodes(nodes.iter(), "own", |address| address == local_address);
         let prefixes: Vec<String> = peers.prefixes().map(|prefix| prefix.to_string()).collect();
         assert_eq!(prefixes, ["10.208.4.0/22", "10.208.8.0/22"]);
-        let far = ("10.208.8.0/22".parse().unwrap(), Ipv4Addr::new(192, 0, 2, 2));
+        let far = (Range::parse("10.208.8.0/22").unwrap(), Ipv4Addr::new(192, 0, 2, 2));
         assert_eq!(peers.remote().collect::<Vec<_>>(), [far]);
         let pods: Vec<Ipv4Addr> = peers.pods_in("web").collect();
         assert_eq!(

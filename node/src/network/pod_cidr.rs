@@ -19,16 +19,27 @@ impl CidrSources {
     /// Chooses the configured range, or else the assigned one unless the host has routes to it, or
     /// else a free one, which the servers adopt.
     pub(super) fn choose(&self, routed: &[Prefix], seed: u32) -> Option<Range> {
-        let assigned = self.assigned.filter(|range| is_manual(*range) || range.is_free(routed));
+        let primary = self.assigned.map(|range| Range::from(range.prefix()));
+        let assigned = primary.filter(|range| is_manual(*range) || range.is_free(routed));
         self.configured
             .or(assigned)
             .or_else(|| Range::find_free(&[routed, &self.others].concat(), seed))
     }
 
+    /// Adds the assigned CIDRs to the range in use, except those that the host has routes to.
+    pub(super) fn extend(&self, used: Range, routed: &[Prefix]) -> Range {
+        let assigned = self.assigned.filter(|assigned| assigned.prefix() == used.prefix());
+        let is_usable = |prefix: &Prefix| {
+            let range = Range::from(*prefix);
+            range.is_free(&self.others) && (is_manual(range) || range.is_free(routed))
+        };
+        assigned.into_iter().flat_map(Range::prefixes).filter(is_usable).fold(used, Range::with)
+    }
+
     /// The reason why pods must not use the range `used`, if any. A range that merely differs from
     /// the assigned one is not a conflict: the servers adopt it while it is free.
     pub(super) fn conflict(&self, used: Range) -> Option<String> {
-        if self.assigned == Some(used) {
+        if self.assigned.is_some_and(|assigned| assigned.includes(used)) {
             return None;
         }
         let remedy = match self.target(used) {

@@ -93,7 +93,8 @@ impl NetworkManager {
         let gateway = range.gateway();
         let link = host::index_of(&self.name(), &host::namespace_socket()?)?;
         let socket = Netlink::new()?;
-        let mut changes = vec![netlink::skip_table(range.prefix(), rules::MARK)];
+        let mut changes: Vec<_> =
+            range.prefixes().map(|prefix| netlink::skip_table(prefix, rules::MARK)).collect();
         for (address, _) in gateway.host_prefixes(is_local_address(gateway.v6.into())) {
             changes.extend(netlink::deliver_locally(link, address, rules::MARK, rules::MASK));
         }
@@ -143,7 +144,7 @@ fn address_of(state: &State, uid: &Uid) -> Option<Ipv4Addr> {
 }
 
 fn restrictions(state: &State, uid: &Uid, policy: Policy) -> Restrictions {
-    let own = state.setup.as_ref().map(|setup| setup.range.prefix());
+    let own = state.setup.iter().flat_map(|setup| setup.range.prefixes());
     let rules = state.network_policies.rules_of(uid.as_str());
     Restrictions {
         policy,

@@ -24,6 +24,9 @@ use super::{
 
 /// The number of rounds between checks of other programs' rules, which run `nft`.
 const FIREWALL_ROUNDS: u32 = 5;
+/// The kernel takes quadratic time to list links, and no network is created meanwhile. After each
+/// check of the links, one round is skipped for every so many pods.
+const PODS_PER_SKIPPED_ROUND: usize = 200;
 
 /// Reconciles the host's network. It runs on the thread that creates networks.
 pub(super) struct Reconciler {
@@ -34,6 +37,8 @@ pub(super) struct Reconciler {
     dns_process: Option<Child>,
     /// Links and routes are compared in the next round, even if the kernel reports no change.
     needs_link_check: bool,
+    /// The number of rounds that must pass before the next such comparison.
+    rounds_to_skip: usize,
     /// The rules could not be written in the last round.
     has_failed: bool,
     /// The generation of the ruleset at the last firewall check, and the number of rounds since
@@ -48,6 +53,7 @@ impl Reconciler {
             host: None,
             dns_process: None,
             needs_link_check: true,
+            rounds_to_skip: 0,
             has_failed: false,
             firewall: (None, 0),
         }
@@ -80,8 +86,14 @@ impl Reconciler {
         if self.host().is_err() || self.shared.lock().setup.is_none() {
             return;
         }
+        if let Err(error) = self.extend_range() {
+            tracing::warn!(%error, "cannot use an additional pod range");
+        }
         self.reconcile_tables();
-        self.reconcile_links();
+        match self.rounds_to_skip.checked_sub(1) {
+            Some(rounds) => self.rounds_to_skip = rounds,
+            None => self.reconcile_links(),
+        }
         self.reconcile_dns();
         self.firewall.1 = self.firewall.1.saturating_add(1);
         if self.firewall.1 >= FIREWALL_ROUNDS {
@@ -124,6 +136,35 @@ impl Reconciler {
         tracing::info!(%range, mtu = host.mtu, "pod networking is set up");
         self.check_firewall();
         Ok((host, changes))
+    }
+
+    /// Starts to use the CIDRs that were added to the Node. Pods get their addresses only once the
+    /// rules cover them.
+    fn extend_range(&mut self) -> io::Result<()> {
+        let shared = &self.shared;
+        let assigned = *shared.assigned_cidr.borrow();
+        let setup = shared.lock().setup.clone();
+        let (Some((host, _)), Some(mut setup)) = (&mut self.host, setup) else { return Ok(()) };
+        if assigned.is_none_or(|assigned| {
+            assigned.prefixes().skip(1).fold(host.range, Range::with) == host.range
+        }) {
+            return Ok(());
+        }
+        let routed = Snapshot::take()?.routed_prefixes(&shared.name());
+        let range = shared.cidr_sources(&shared.lock()).extend(setup.range, &routed);
+        if range == host.range {
+            return Ok(());
+        }
+        setup.range = range;
+        let text = serde_json::to_vec(&setup)?;
+        files::write_atomic(&shared.dir.join(SETUP_FILE), &text, files::PRIVATE)?;
+        shared.lock().setup.iter_mut().for_each(|setup| setup.range = range);
+        shared.enforce()?;
+        shared.apply_services()?;
+        host.range = range;
+        shared.status_changed.send_replace(());
+        tracing::info!(%range, "extended the pod range");
+        Ok(())
     }
 
     fn choose_range(&self) -> io::Result<Range> {
@@ -215,6 +256,7 @@ impl Reconciler {
             .report(Problem::HostNetworkFailed, failure_message("pods have no network", &snapshot));
         self.needs_link_check = snapshot.is_err() || has_conflict;
         let (Ok(Some(current)), false) = (snapshot, has_conflict) else { return };
+        self.rounds_to_skip = shared.lock().assignments.len() / PODS_PER_SKIPPED_ROUND;
         let pods = failure_message(
             "the link of a pod cannot be restored",
             &repair_pods(shared, host, &current),

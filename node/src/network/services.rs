@@ -193,7 +193,7 @@ impl ServiceRules {
             .iter()
             .flat_map(|frontend| frontend.internal.iter().chain(&frontend.external));
         let targets: BTreeSet<Ipv4Addr> = targets.map(|(address, _)| *address).collect();
-        let is_local = |address: &Ipv4Addr| range.prefix().contains(*address);
+        let is_local = |address: &Ipv4Addr| range.contains(*address);
         let is_pod = |address: &Ipv4Addr| {
             is_local(address) || others.iter().any(|other| other.contains(*address))
         };

@@ -181,7 +181,11 @@ impl NetworkManager {
             allowed: policy.targets(),
             denied: policy.denied(),
             neighbors: local.chain(remote).collect(),
-            pod_cidrs: state.others.prefixes().chain(range.map(|range| range.prefix())).collect(),
+            pod_cidrs: state
+                .others
+                .prefixes()
+                .chain(range.into_iter().flat_map(super::Range::prefixes))
+                .collect(),
             ..Reachable::default()
         }
     }

@@ -51,14 +51,6 @@ pub(super) struct Peer {
     pub(super) range: Range,
 }
 
-impl Peer {
-    /// The IPv4 and the IPv6 network of the peer's pods.
-    pub(super) fn networks(self) -> [(IpAddr, u8); 2] {
-        let prefix = self.range.prefix();
-        [(prefix.first().into(), prefix.bits()), self.range.first_v6()]
-    }
-}
-
 /// A handle to one link, which need not exist yet.
 pub(super) struct Device {
     socket: Socket,
@@ -115,7 +107,10 @@ impl Device {
         let attributes = [
             encode(PEER_FLAGS, &REPLACE_ALLOWED_IPS.to_ne_bytes()),
             encode(PEER_ENDPOINT, &endpoint.concat()),
-            encode(PEER_ALLOWED_IPS | NESTED, &peer.networks().map(allowed_ip).concat()),
+            encode(
+                PEER_ALLOWED_IPS | NESTED,
+                &peer.range.networks().flatten().flat_map(allowed_ip).collect::<Vec<_>>(),
+            ),
         ];
         self.change_peer(key, &attributes.concat())
     }

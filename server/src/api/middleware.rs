@@ -35,7 +35,7 @@ use self::{
     incarnation::IncarnationCheck,
     request_body::RequestBodies,
     stale_state::StaleState,
-    stream_limits::{HEALTH, PORT_FORWARD, StreamSlot, StreamSlots, is_client_streaming},
+    stream_limits::{HEALTH, POD_STREAMS, StreamSlot, StreamSlots, is_client_streaming},
     unauthenticated::UnauthenticatedCalls,
     unread_responses::{ResponseBudget, UnreadResponses},
 };
@@ -75,9 +75,9 @@ pub struct AuthorizeLayer {
     flow_control: FlowControl,
     watches: StreamSlots,
     streams: StreamSlots,
-    /// The slots for port forwards, separate from other streams. The limit is above
+    /// The slots for streams to pods, separate from other streams. The limit is above
     /// `POD_CONNECTIONS_PER_CALLER_MAX`, so that callers get that limit's error first.
-    port_forwards: StreamSlots,
+    pod_streams: StreamSlots,
     /// Health requests, which are unauthenticated and therefore counted by source address.
     health: StreamSlots,
     call_metrics: CallMetrics,
@@ -147,7 +147,7 @@ impl AuthorizeLayer {
             flow_control,
             watches: StreamSlots::new("watches", WATCHES_PER_SUBJECT_MAX),
             streams: StreamSlots::new("streams", STREAMS_PER_SUBJECT_MAX),
-            port_forwards: StreamSlots::new("port forwards", 2 * POD_CONNECTIONS_PER_CALLER_MAX),
+            pod_streams: StreamSlots::new("streams to pods", 4 * POD_CONNECTIONS_PER_CALLER_MAX),
             health: StreamSlots::with_limits("health checks", HEALTH),
             call_metrics: CallMetrics::new(),
             request_bodies: RequestBodies::new(),
@@ -312,8 +312,8 @@ impl AuthorizeLayer {
             FlowClass::Watch => {
                 Admitted { stream_slot: Some(self.open_watch(identity)?), ..admitted }
             }
-            FlowClass::Exempt if method == PORT_FORWARD => {
-                Admitted { stream_slot: Some(self.port_forwards.open(&identity.uid)?), ..admitted }
+            FlowClass::Exempt if POD_STREAMS.contains(&method) => {
+                Admitted { stream_slot: Some(self.pod_streams.open(&identity.uid)?), ..admitted }
             }
             // Such a stream can stay open without sending any message.
             FlowClass::Exempt if is_client_streaming(method) => {

@@ -14,6 +14,16 @@ pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Settings {
     if let Some(image) = section.text("e2b_image", problems) {
         settings.e2b_image = image;
     }
+    match section.text("cpu_request", problems).as_deref().map(Settings::parse_cpu_request) {
+        Some(Ok(request)) => settings.cpu_request = request,
+        Some(Err(problem)) => problems.add("compat.cpu_request", problem),
+        None => {}
+    }
+    match section.text("memory_request", problems).as_deref().map(Settings::parse_memory_request) {
+        Some(Ok(request)) => settings.memory_request = request,
+        Some(Err(problem)) => problems.add("compat.memory_request", problem),
+        None => {}
+    }
     section.finish(problems);
     settings
 }

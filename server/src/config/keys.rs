@@ -48,6 +48,8 @@ pub const KEYS: &[(&str, &str)] = &[
         "compat.class",
         "sandbox class for the APIs of E2B, BoxRun and fast-sandbox: `container` (default), `microvm` or `vm`",
     ),
+    ("compat.cpu_request", "CPU that each of their sandboxes reserves; default `10m`"),
+    ("compat.memory_request", "memory that each of their sandboxes reserves; default `32Mi`"),
     ("compat.e2b_image", "image of E2B's default templates; default `python:3.12`"),
     ("advertise.api", "API address advertised to clients, if it differs from `members`"),
     ("advertise.peer", "peer address advertised to other servers, if it differs from `members`"),

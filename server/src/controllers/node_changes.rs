@@ -14,6 +14,7 @@ use boss_raft::{
 };
 
 use super::leader::Leader;
+use super::maintenance::pod_addresses::is_short_of_addresses;
 
 /// The batching delay for each hundred nodes, which keeps the scans at a few percent of a CPU.
 const DELAY_PER_HUNDRED_NODES: Duration = Duration::from_millis(20);
@@ -85,6 +86,8 @@ fn differs(before: &Node, after: &Node) -> bool {
             before.conditions != after.conditions
                 || before.addresses != after.addresses
                 || before.pod_cidrs != after.pod_cidrs
+                || before.pod_ranges_max != after.pod_ranges_max
+                || is_short_of_addresses(before) != is_short_of_addresses(after)
         })
 }
 

@@ -103,10 +103,7 @@ impl Directory {
                 self.nodes.remove(id, &PeerNode { id, ..PeerNode::default() }, &mut self.version)
             }
         }
-        let pods = node
-            .zip(pod_cidr)
-            .map(|(node, range)| pod_addresses_of(node, range))
-            .unwrap_or_default();
+        let pods = node.map(pod_addresses_of).unwrap_or_default();
         for namespace in old_namespaces.iter().filter(|namespace| !pods.contains_key(*namespace)) {
             let Some(table) = self.namespaces.get_mut(namespace) else { continue };
             table.remove(id, &PeerPods { id, runs: Vec::new() }, &mut self.version);
@@ -181,6 +178,13 @@ fn node_row(id: u32, node: &Node, pod_cidr: Option<Prefix>) -> PeerNode {
         id,
         pod_cidr_address: pod_cidr.map_or(0, |range| range.first().to_bits()),
         pod_cidr_length: pod_cidr.map_or(0, |range| range.bits().into()),
+        additional_pod_cidrs: node
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.pod_cidrs)
+            .skip(1)
+            .cloned()
+            .collect(),
         addresses: addresses.filter_map(octets).collect(),
         public_key: node
             .status
@@ -191,11 +195,12 @@ fn node_row(id: u32, node: &Node, pod_cidr: Option<Prefix>) -> PeerNode {
 }
 
 /// Returns a node's pod addresses by namespace. Addresses outside the node's own range are ignored.
-fn pod_addresses_of(node: &Node, range: Prefix) -> BTreeMap<String, BTreeSet<Ipv4Addr>> {
+fn pod_addresses_of(node: &Node) -> BTreeMap<String, BTreeSet<Ipv4Addr>> {
+    let ranges = crate::controllers::maintenance::pod_addresses::pod_cidrs(node);
     let mut pods = BTreeMap::<String, BTreeSet<Ipv4Addr>>::new();
     for listed in node.status.iter().flat_map(|status| &status.pod_addresses) {
         let addresses = listed.ips.iter().filter_map(|text| text.parse::<Ipv4Addr>().ok());
-        let own = addresses.filter(|address| range.contains(*address));
+        let own = addresses.filter(|address| ranges.iter().any(|range| range.contains(*address)));
         pods.entry(listed.namespace.clone()).or_default().extend(own);
     }
     pods.retain(|_, addresses| !addresses.is_empty());

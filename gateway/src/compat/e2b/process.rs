@@ -142,8 +142,10 @@ async fn start(context: &SandboxRequest, start: Start) -> Reply {
         allow_idle: true,
         ..CommandOptions::default()
     };
+    let starting = Box::pin(context.sandbox.start_command(command, options));
+    let namespace = &context.sandbox.key().namespace;
     let output =
-        context.sandbox.start_command(command, options).await.map_err(Problem::in_sandbox)?;
+        context.api.0.e2b.starts.run(namespace, starting).await.map_err(Problem::in_sandbox)?;
     match output.record().state() {
         State::NotStarted => Err(Problem::invalid(&*output.record().message)),
         _ => events(context, output),

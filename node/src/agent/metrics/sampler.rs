@@ -18,8 +18,10 @@ use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex};
 const TICK: Duration = Duration::from_secs(5);
 /// The interval for everything else, in ticks.
 const TICKS_PER_SAMPLE: u64 = 3;
-/// With more pods than this, both intervals double, which keeps the cost within its budget.
+/// With more pods than this, both intervals grow, which keeps the cost within its budget.
 const FULL_RATE_PODS_MAX: usize = 500;
+/// Every pod is still sampled once a minute.
+const SLOWDOWN_MAX: usize = 4;
 /// A guest that takes longer to respond is left out.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of guests that are queried concurrently.
@@ -41,7 +43,7 @@ impl Sampler {
         let mut ticks = ticks();
         for tick in 0_u64.. {
             ticks.tick().await;
-            if pod_count > FULL_RATE_PODS_MAX {
+            for _ in 1..usize::div_ceil(pod_count, FULL_RATE_PODS_MAX).min(SLOWDOWN_MAX) {
                 ticks.tick().await;
             }
             let began = self.clock.monotonic();

@@ -159,7 +159,10 @@ impl Tables {
             let node_addresses = row.addresses.iter().filter_map(|octets| address(octets));
             Arc::new(Node {
                 metadata: Some(ObjectMeta { name, ..ObjectMeta::default() }),
-                spec: Some(NodeSpec { pod_cidrs: Vec::from_iter(range), ..NodeSpec::default() }),
+                spec: Some(NodeSpec {
+                    pod_cidrs: range.into_iter().chain(row.additional_pod_cidrs.clone()).collect(),
+                    ..NodeSpec::default()
+                }),
                 status: Some(NodeStatus {
                     addresses: node_addresses.map(|ip| ip.to_string()).collect(),
                     pod_addresses: pods.collect(),

@@ -2,7 +2,7 @@
 //! are reserved for streams, so that a busy proxy cannot lock out `exec` and `logs`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -25,12 +25,16 @@ struct Calls {
     last_id: u64,
     /// The calls that are shared fairly between callers, by eviction.
     streams: BTreeMap<u64, (StreamHolder, CancellationToken)>,
+    /// The pods whose reserved stream is in use. Each pod has one, which is never evicted.
+    reserved: BTreeSet<String>,
 }
 
 /// The slot of one call, which is released when dropped.
 pub(super) struct Permit<'a> {
     budget: &'a Budget,
     id: u64,
+    /// The pod, if this is its reserved stream.
+    reserved: Option<String>,
     /// Cancelled when a stream's slot is given to another caller.
     pub(super) evicted: CancellationToken,
 }
@@ -50,7 +54,11 @@ impl Budget {
         let mut calls = self.lock();
         let id = calls.last_id + 1;
         let evicted = CancellationToken::new();
-        if let Some(holder) = holder {
+        let has_room = calls.count + STREAMS_TOTAL_MAX < calls.max;
+        let reserved = holder.as_ref().map(|holder| holder.pod_uid.clone());
+        let reserved = reserved
+            .filter(|pod| has_room && !pod.is_empty() && calls.reserved.insert(pod.clone()));
+        if let Some(holder) = holder.filter(|_| reserved.is_none()) {
             let holders = calls.streams.iter().map(|(id, (holder, _))| (*id, holder));
             let victim =
                 quota::admit(holders, &holder).map_err(|limit| Refusal::Busy(limit.to_string()))?;
@@ -58,12 +66,12 @@ impl Budget {
                 evicted.cancel();
             }
             calls.streams.insert(id, (holder, evicted.clone()));
-        } else if calls.count + STREAMS_TOTAL_MAX >= calls.max {
+        } else if !has_room {
             return Err(Refusal::TooMany);
         }
         calls.last_id = id;
         calls.count += 1;
-        Ok(Permit { budget: self, id, evicted })
+        Ok(Permit { budget: self, id, reserved, evicted })
     }
 
     fn lock(&self) -> MutexGuard<'_, Calls> {
@@ -76,12 +84,34 @@ impl Drop for Permit<'_> {
         let mut calls = self.budget.lock();
         calls.count -= 1;
         calls.streams.remove(&self.id);
+        if let Some(pod) = &self.reserved {
+            calls.reserved.remove(pod);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_caller_can_have_a_stream_to_every_pod_and_only_further_ones_are_limited() {
+        let budget = Budget::default();
+        budget.lock().max = POD_CONNECTIONS_MAX;
+        let open = |pod: u32| {
+            let caller_uid = "ann".to_owned();
+            budget.admit(Some(StreamHolder {
+                caller_uid,
+                pod_uid: pod.to_string(),
+                ..Default::default()
+            }))
+        };
+        let mut first: Vec<_> = (0..3_000).map(|pod| open(pod).unwrap()).collect();
+        let second: Vec<_> = (0..3_000).map_while(|pod| open(pod).ok()).collect();
+        assert_eq!(second.len(), 32);
+        first.pop();
+        assert!(open(2_999).is_ok());
+    }
 
     #[test]
     fn all_calls_count_together_and_connections_leave_room_for_streams() {

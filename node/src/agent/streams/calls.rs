@@ -133,7 +133,10 @@ impl Slots {
     fn semaphore(&self, uid: &Uid) -> Arc<Semaphore> {
         let mut pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
         pods.get(uid).and_then(Weak::upgrade).unwrap_or_else(|| {
-            pods.retain(|_, slots| slots.strong_count() > 0);
+            // A sweep for every new pod would take quadratic time.
+            if pods.len().is_power_of_two() {
+                pods.retain(|_, slots| slots.strong_count() > 0);
+            }
             let slots = Arc::new(Semaphore::new(self.max));
             pods.insert(uid.clone(), Arc::downgrade(&slots));
             slots

@@ -13,13 +13,14 @@ pub(in crate::network) fn table_name(name: &str) -> String {
 /// The script that replaces the table atomically.
 pub(super) fn script(table: &str, own: Range, others: &Peers) -> String {
     let others: Vec<Range> = others.prefixes().filter_map(Range::from_prefix).collect();
+    let own: Vec<Range> = own.prefixes().map(Range::from).collect();
     let mut text = format!("{}table inet {table} {{\n", removal_script(table));
     let inbound = [accept_protected("iif"), drop_ranges("saddr", &others)].concat();
     chain(&mut text, "inbound", "type filter hook prerouting priority raw", &inbound);
     // After source NAT, only packets for other pods still have a pod's address. This also covers
     // open connections to a node that was deleted.
     let outbound =
-        [accept_protected("oif"), drop_ranges("daddr", &others), drop_ranges("saddr", &[own])]
+        [accept_protected("oif"), drop_ranges("daddr", &others), drop_ranges("saddr", &own)]
             .concat();
     chain(&mut text, "outbound", "type filter hook postrouting priority 200", &outbound);
     text + "}\n"

@@ -56,12 +56,14 @@ impl Tunnel {
         }
         let has_v6 = has_v6() && MTUS.contains(&mtu);
         let routes = |peer: Peer| {
-            let pairs = peer.networks().into_iter().zip(range.gateway().host_prefixes(has_v6));
+            let pairs = peer.range.networks().flat_map(move |networks| {
+                networks.into_iter().zip(range.gateway().host_prefixes(has_v6))
+            });
             pairs.map(move |(network, (source, _))| netlink::add_host_route(index, network, source))
         };
         previous.peers.retain(|key, old| {
             self.peers.get(key) != Some(&*old)
-                && self.peers.values().all(|peer| peer.range != old.range)
+                && self.peers.values().all(|peer| !peer.range.includes(old.range))
         });
         // The kernel may have removed some routes already.
         let _ = netlink.apply(previous.peers.into_values().flat_map(routes).map(netlink::undo));

@@ -21,20 +21,21 @@ use crate::error::Error;
 pub(super) const HEALTH: Limits =
     Limits { per_subject: HEALTH_CALLS_PER_SOURCE_MAX, total: HEALTH_CALLS_MAX, guaranteed: 4 };
 
-/// The port forward method, which is called once for each connection to a pod.
-pub(super) const PORT_FORWARD: &str = "/boss.v1.Pods/PortForward";
-
-/// The client-streaming methods, whose callers may delay their first message.
-const CLIENT_STREAMING_METHODS: [&str; 12] = [
-    "/boss.v1.Registry/WriteStream",
-    "/boss.v1.NodeSessions/Session",
-    "/boss.v1.NodeSessions/Answer",
+/// The client-streaming methods that lead into a pod. A caller may have one open for each of its pods.
+pub(super) const POD_STREAMS: [&str; 6] = [
     "/boss.v1.Pods/Exec",
     "/boss.v1.Pods/Attach",
     "/boss.v1.Commands/StreamControl",
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
-    PORT_FORWARD,
+    "/boss.v1.Pods/PortForward",
+];
+
+/// The other client-streaming methods, whose callers may delay their first message.
+const CLIENT_STREAMING_METHODS: [&str; 6] = [
+    "/boss.v1.Registry/WriteStream",
+    "/boss.v1.NodeSessions/Session",
+    "/boss.v1.NodeSessions/Answer",
     "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -42,7 +43,7 @@ const CLIENT_STREAMING_METHODS: [&str; 12] = [
 
 /// Returns whether callers of the method may send more than one message.
 pub(super) fn is_client_streaming(method: &str) -> bool {
-    CLIENT_STREAMING_METHODS.contains(&method)
+    POD_STREAMS.contains(&method) || CLIENT_STREAMING_METHODS.contains(&method)
 }
 
 /// The slots for one type of request. Clones share them.

@@ -1,13 +1,13 @@
 //! Allocates a pod address range to each node, so that ranges do not overlap and every node can
-//! route to the pods of all others.
+//! route to the pods of all others. A node that fills up gets further ranges.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
 
 use boss_proto::{
     kind::Kind,
     object::Resource,
-    prefix::{BITS_OF_NODE, PODS, Prefix},
-    v1::Node,
+    prefix::{BITS_OF_NODE, PODS, Prefix, RANGES_PER_NODE_MAX},
+    v1::{Node, NodeStatus},
 };
 use boss_raft::{
     ApplyVersion,
@@ -140,6 +140,13 @@ fn allocations(view: &View) -> Vec<Write> {
         .filter(|prefix| host_networks.is_free(*prefix));
     // One pass over the pool serves all nodes.
     let mut pool = PODS.parts(BITS_OF_NODE).chain(overflow_ranges);
+    let blocks = PODS.parts(BITS_OF_NODE).chain(OVERFLOW_POD_RANGE.parts(BITS_OF_NODE));
+    let mut blocks = blocks.filter(|prefix| host_networks.is_free(*prefix));
+    // An older agent routes only the first range of each node.
+    let can_extend = nodes.iter().all(|(_, node)| {
+        node.status.as_ref().is_none_or(|status| status.pod_ranges_max > 1)
+            || !crate::sessions::snapshots::is_ready(node)
+    });
     let mut writes = Vec::new();
     for (record, node) in nodes.iter().filter(|(record, _)| !record.is_terminating()) {
         if nodes.len() >= MANY_NODES
@@ -147,10 +154,16 @@ fn allocations(view: &View) -> Vec<Write> {
         {
             continue;
         }
-        let Some(range) = new_range(node, &allocated, &mut pool) else { continue };
+        let primary = new_range(node, &allocated, &mut pool);
+        let additional = || can_extend.then(|| additional_range(node, &allocated, &mut blocks))?;
+        let Some(range) = primary.or_else(additional) else { continue };
         allocated.insert(range);
         let mut changed = (*node).clone();
-        changed.spec.get_or_insert_default().pod_cidrs = vec![range.to_string()];
+        let ranges = &mut changed.spec.get_or_insert_default().pod_cidrs;
+        if primary.is_some() {
+            ranges.clear();
+        }
+        ranges.push(range.to_string());
         writes.push(Write::update(record, changed.into_object()));
     }
     writes
@@ -182,6 +195,39 @@ fn new_range(
     }
 }
 
+/// Returns one more range for the node: one that it still uses from before it was deleted, or a new
+/// one if it is short of addresses. Ranges that an administrator has chosen are not extended.
+fn additional_range(
+    node: &Node,
+    allocated: &UsedRanges,
+    blocks: &mut impl Iterator<Item = Prefix>,
+) -> Option<Prefix> {
+    let status = node.status.as_ref().filter(|status| status.pod_ranges_max > 1)?;
+    let current = pod_cidrs(node);
+    let primary = *current.first().filter(|_| current.len() < RANGES_PER_NODE_MAX)?;
+    let is_block = |range: &Prefix| range.bits() == BITS_OF_NODE && PODS.meets(*range);
+    let is_overflow =
+        primary.bits() == OVERFLOW_NODE_PREFIX_LEN && OVERFLOW_POD_RANGE.meets(primary);
+    let used: Vec<Prefix> = status.pod_cidrs.iter().filter_map(|text| text.parse().ok()).collect();
+    if used.first() != Some(&primary) || !(is_block(&primary) || is_overflow) {
+        return None;
+    }
+    let is_free = |range: &Prefix| allocated.is_free(*range);
+    let needs_more = used.len() >= current.len() && is_short_of_addresses(status);
+    used.into_iter()
+        .filter(is_block)
+        .find(is_free)
+        .or_else(|| needs_more.then(|| blocks.find(is_free))?)
+}
+
+/// Whether three quarters of the node's pod addresses are in use. The rest last until it has more.
+pub(crate) fn is_short_of_addresses(status: &NodeStatus) -> bool {
+    let ranges = status.pod_cidrs.iter().filter_map(|text| text.parse().ok());
+    let capacity: u64 = ranges.map(Prefix::pod_capacity).sum();
+    let used: usize = status.pod_addresses.iter().map(|namespace| namespace.ips.len()).sum();
+    used as u64 > capacity * 3 / 4
+}
+
 /// Returns the ranges allocated to the node.
 pub(crate) fn pod_cidrs(node: &Node) -> Vec<Prefix> {
     let texts = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
@@ -190,7 +236,7 @@ pub(crate) fn pod_cidrs(node: &Node) -> Vec<Prefix> {
 
 #[cfg(test)]
 mod tests {
-    use boss_proto::v1::{NodeSpec, NodeStatus, ObjectMeta};
+    use boss_proto::v1::{Condition, NamespaceAddresses, NodeSpec, ObjectMeta};
 
     use super::*;
     use crate::controllers::testing::registry_with;
@@ -217,6 +263,33 @@ mod tests {
             format!("{} {}", node.metadata.unwrap().name, node.spec.unwrap().pod_cidrs.join(","))
         };
         writes.into_iter().map(node).collect()
+    }
+
+    #[test]
+    fn a_node_that_fills_up_gets_another_range_once_all_agents_can_route_it() {
+        const FIRST: &str = "10.208.0.0/22";
+        let with_pods = |assigned: &str, used: &str, count: usize| {
+            let mut node = node("a", assigned, used);
+            let status = node.status.get_or_insert_default();
+            let ips = vec![String::new(); count];
+            status.pod_addresses = vec![NamespaceAddresses { ips, ..Default::default() }];
+            status.pod_ranges_max = 4;
+            node
+        };
+        let both = "10.208.0.0/22 10.208.8.0/22";
+        let extended = ["a 10.208.0.0/22,10.208.8.0/22"];
+        let mut older = node("b", "10.208.4.0/22", "");
+        assert_eq!(allocated([with_pods(FIRST, FIRST, 766), older.clone()]), extended);
+        assert_eq!(allocated([with_pods(FIRST, both, 1)]), extended, "it has rejoined");
+        for (assigned, used, count) in
+            [(FIRST, FIRST, 765), (both, FIRST, 900), ("10.1.0.0/22", "10.1.0.0/22", 900)]
+        {
+            assert_eq!(allocated([with_pods(assigned, used, count)]), [""; 0], "{assigned}");
+        }
+        let ready =
+            Condition { r#type: "Ready".into(), status: "True".into(), ..Default::default() };
+        older.status.get_or_insert_default().conditions.push(ready);
+        assert_eq!(allocated([with_pods(FIRST, FIRST, 900), older]), [""; 0]);
     }
 
     #[test]

@@ -2,13 +2,13 @@
 //! make room for another.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
 use boss_proto::limits::{
     POD_CONNECTIONS_MAX, POD_CONNECTIONS_PER_CALLER_MAX, POD_CONNECTIONS_PER_NAMESPACE_MAX,
-    POD_CONNECTIONS_PER_NODE_MAX, POD_CONNECTIONS_PER_POD_MAX,
+    POD_CONNECTIONS_PER_NODE_MAX, POD_CONNECTIONS_PER_POD_MAX, RESERVED_POD_CONNECTIONS_MAX,
 };
 
 use super::OpenPath;
@@ -43,26 +43,41 @@ impl LimitReached {
 /// A limit, and the name of what it applies to.
 type Counter = (LimitReached, String);
 
-/// The number of open connections for each counter. A counter at zero is removed.
+/// The open connections. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Budget(Arc<Mutex<HashMap<Counter, usize>>>);
+pub(super) struct Budget(Arc<Mutex<Connections>>);
+
+#[derive(Default)]
+struct Connections {
+    /// The number of connections for each counter. A counter at zero is removed.
+    counts: HashMap<Counter, usize>,
+    /// The pods whose reserved connection is in use.
+    reserved: HashSet<String>,
+}
 
 /// One connection's share of the budget, released when dropped.
 pub(super) struct Permit {
     budget: Budget,
-    counters: [Counter; 5],
+    counters: Vec<Counter>,
+    /// The pod, if this is its reserved connection.
+    reserved: Option<String>,
 }
 
 impl Budget {
     pub(super) fn acquire(&self, dial: &OpenPath) -> Result<Permit, LimitReached> {
-        let counters = [
+        let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Connections { counts, reserved } = &mut *connections;
+        if reserved.len() < RESERVED_POD_CONNECTIONS_MAX && reserved.insert(dial.pod_uid.clone()) {
+            let reserved = Some(dial.pod_uid.clone());
+            return Ok(Permit { budget: self.clone(), counters: Vec::new(), reserved });
+        }
+        let counters = vec![
             (LimitReached::Caller, dial.caller.clone()),
             (LimitReached::Pod, dial.pod_uid.clone()),
             (LimitReached::Namespace, dial.namespace.clone()),
             (LimitReached::Node, dial.node.to_string()),
             (LimitReached::Server, String::new()),
         ];
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_full = |counter: &&Counter| {
             counts.get(*counter).is_some_and(|count| *count >= counter.0.max())
         };
@@ -72,13 +87,17 @@ impl Budget {
         for counter in &counters {
             *counts.entry(counter.clone()).or_default() += 1;
         }
-        Ok(Permit { budget: self.clone(), counters })
+        Ok(Permit { budget: self.clone(), counters, reserved: None })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.budget.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.budget.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Connections { counts, reserved } = &mut *connections;
+        if let Some(pod) = &self.reserved {
+            reserved.remove(pod);
+        }
         for counter in &self.counters {
             match counts.get_mut(counter) {
                 Some(count @ 2..) => *count -= 1,
@@ -115,14 +134,20 @@ mod tests {
         for limit in [Caller, Pod, Namespace, Node, Server] {
             let budget = Budget::default();
             let max = limit.max();
+            let reserved: Vec<_> = (0..=max)
+                .map(|n| dial(Server, n))
+                .chain([dial(Pod, 0)])
+                .map(|first| budget.acquire(&first).unwrap())
+                .collect();
             let mut open: Vec<_> =
                 (0..max).map(|n| budget.acquire(&dial(limit, n)).unwrap()).collect();
             assert_eq!(budget.acquire(&dial(limit, max)).err(), Some(limit));
             assert_eq!(budget.acquire(&dial(Server, max)).is_ok(), limit != Server, "{limit:?}");
             open.pop();
             assert!(budget.acquire(&dial(limit, max)).is_ok());
-            drop(open);
-            assert!(budget.0.lock().unwrap().is_empty());
+            drop((open, reserved));
+            let connections = budget.0.lock().unwrap();
+            assert!(connections.counts.is_empty() && connections.reserved.is_empty());
         }
     }
 }
