@@ -63,7 +63,9 @@ mod policy;
 mod port_forward;
 mod profile;
 mod ps;
+mod queue;
 mod reconnect;
+mod resize;
 mod rollout;
 mod run;
 mod sandbox_classes;
@@ -142,6 +144,7 @@ fn modifies_objects_incrementally(command: &Command) -> bool {
             | Command::Suspend(_)
             | Command::Resume(_)
             | Command::Move(_)
+            | Command::Resize(_)
             | Command::Reset(_)
             | Command::Fork(_)
             | Command::Kill(_)
@@ -173,6 +176,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Suspend(args) => Box::pin(lifetime::suspend(&args, &Session::open(global)?)).await,
         Command::Resume(args) => Box::pin(lifetime::resume(&args, &Session::open(global)?)).await,
         Command::Move(args) => Box::pin(lifetime::move_pod(&args, &Session::open(global)?)).await,
+        Command::Resize(args) => Box::pin(resize::run(&args, &Session::open(global)?)).await,
         Command::Extend(args) => Box::pin(lifetime::extend(&args, &Session::open(global)?)).await,
         Command::Snapshot(args) => Box::pin(pod_snapshot::run(args, &Session::open(global)?)).await,
         Command::Egress(args) => Box::pin(egress::run(&args, &Session::open(global)?)).await,
@@ -220,6 +224,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Get(args) => get::run(&args, &Session::open(global)?).await,
         Command::Diff(args) => diff::run(&args, &Session::open(global)?).await,
         Command::Describe(args) => describe::run(&args, &Session::open(global)?).await,
+        Command::Queue(args) => queue::run(&args, &Session::open(global)?).await,
         Command::Why(args) => why::run(&args, &Session::open(global)?).await,
         Command::Delete(args) => delete::run(&args, &Session::open(global)?).await,
         Command::Watch(args) => watch::run(&args, &Session::open(global)?).await,

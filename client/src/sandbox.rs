@@ -34,6 +34,8 @@ mod pipes;
 mod pool;
 mod ports;
 mod process;
+mod queue;
+mod resize;
 mod snapshots;
 mod stage;
 mod top;
@@ -67,6 +69,8 @@ pub use self::{
     pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,
     process::{AttachInfo, AttachOptions, Event, ExitStatus, Input, Process},
+    queue::QueueLease,
+    resize::ResizeOptions,
     snapshots::{ForkOptions, SnapshotOptions},
     top::ProcessInfo,
 };
@@ -104,6 +108,8 @@ pub struct Sandbox {
     /// The pod as it was when this handle was created, if known.
     origin: Option<Arc<v1::Pod>>,
     on_progress: Option<OnProgress>,
+    /// The request with which forks and resumes wait in the queue.
+    queue: Option<Box<v1::QueueRequest>>,
     /// Selects the connection for `spawn` and `attach`.
     process_usage: Usage,
 }
@@ -225,6 +231,7 @@ impl Sandbox {
             field_manager: String::new(),
             origin: None,
             on_progress: None,
+            queue: None,
             process_usage: Usage::Sending,
         }
     }

@@ -42,6 +42,8 @@ pub enum Subresource {
     Scale,
     /// The ephemeral containers of a pod.
     EphemeralContainers,
+    /// The CPU and memory of a pod.
+    Resize,
 }
 
 /// Options for deleting a collection.
@@ -140,6 +142,7 @@ impl Client {
             status: subresource == Subresource::Status,
             scale: subresource == Subresource::Scale,
             ephemeral_containers: subresource == Subresource::EphemeralContainers,
+            resize: subresource == Subresource::Resize,
             dry_run: options.dry_run,
             field_manager: options.field_manager.clone(),
             ..v1::PatchRequest::default()

@@ -211,7 +211,7 @@ async fn dispatch_objects(
     target: &Target,
     method: &Method,
 ) -> Result<Response<Body>, Status> {
-    use Subresource::{EphemeralContainers, Eviction, Scale, Status as OfStatus, Token};
+    use Subresource::{EphemeralContainers, Eviction, Resize, Scale, Status as OfStatus, Token};
     if target.key.name.is_empty() {
         return match *method {
             Method::GET if call.params.flag("watch") => Box::pin(watch::watch(call, target)).await,
@@ -226,19 +226,19 @@ async fn dispatch_objects(
         };
     }
     match (target.subresource, method.clone()) {
-        (None | Some(OfStatus | Scale | EphemeralContainers), Method::GET) => {
+        (None | Some(OfStatus | Scale | EphemeralContainers | Resize), Method::GET) => {
             Box::pin(list::get(call, target)).await
         }
-        (None | Some(OfStatus | Scale | EphemeralContainers), Method::PUT) => {
+        (None | Some(OfStatus | Scale | EphemeralContainers | Resize), Method::PUT) => {
             Box::pin(write::replace(call, target)).await
         }
-        (None | Some(OfStatus | Scale | EphemeralContainers), Method::PATCH) => {
+        (None | Some(OfStatus | Scale | EphemeralContainers | Resize), Method::PATCH) => {
             Box::pin(write::patch(call, target)).await
         }
         (None, Method::DELETE) => Box::pin(delete::object(call, target)).await,
         (Some(Eviction), Method::POST) => Box::pin(delete::evict(call, &target.key)).await,
         (Some(Token), Method::POST) => Box::pin(token::create(call, &target.key)).await,
-        (None | Some(OfStatus | Scale | EphemeralContainers | Eviction | Token), _) => {
+        (None | Some(OfStatus | Scale | EphemeralContainers | Resize | Eviction | Token), _) => {
             Err(Status::method_not_allowed())
         }
     }

@@ -28,6 +28,7 @@ use std::{
 use boss_proto::{
     ids::Uid,
     intent::{Reason, SandboxClass},
+    resize::Size,
     v1,
 };
 use boss_sandbox::{
@@ -277,6 +278,11 @@ pub trait Runtime: SandboxStore {
     ) -> BoxFuture<'a, Vec<Result<Running, Error>>> {
         let unsupported = Error::hibernation_unsupported(self.description().name());
         Box::pin(ready(vec![Err(unsupported); sandboxes.len()]))
+    }
+
+    /// Changes the CPU and memory of a running sandbox. After a failure, it has its previous size.
+    fn resize<'a>(&'a self, _id: &'a SandboxId, _size: Size) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(ready(Err(Error::sandbox(Reason::InvalidSpec, "the provider cannot resize"))))
     }
 
     /// Briefly freezes a running sandbox, if the node can.

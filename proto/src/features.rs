@@ -133,6 +133,8 @@ words! {
         SharedNetwork = "network.owner",
         /// Changing the network rules of a bound pod, and reading its egress log.
         NetworkUpdate = "network.update",
+        /// Changing the CPU and memory of a running container.
+        Resize = "resize",
         /// Credentials that the node adds to requests.
         Credentials = "network.credentials",
         /// An upstream HTTP or SOCKS proxy.
@@ -355,6 +357,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         on_partition,
         // These five only concern the scheduler.
         scheduling_gates: _,
+        queue: _,
         scheduler_name: _,
         topology_spread_constraints: _,
         priority: _,
@@ -373,6 +376,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         runtime_class_name: _,
         runtime_handler: _,
         overhead: _,
+        counts_init_containers: _,
         candidate_classes: _,
         // The servers add these to each command.
         exec_env: _,

@@ -10,13 +10,13 @@ import threading
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
-from . import _client
+from . import _client, _queue
 from ._client import AsyncClient
 from ._commands import AsyncCommand, Output
 from ._config import Config
 from ._errors import BossError
 from ._files import AsyncFiles, AsyncWatch, FileEvent
-from ._options import Options
+from ._options import Duration, Options
 from ._sandbox import AsyncSandbox
 
 A = TypeVar("A")
@@ -253,9 +253,11 @@ class Sandbox(_Wrapper[AsyncSandbox]):
         labels: Mapping[str, str] | None = None,
         annotations: Mapping[str, str] | None = None,
         memory: bool = False,
+        queue: Duration | bool = False,
+        on_queue: _queue.OnQueue | None = None,
     ) -> builtins.list[Self]:
         """Creates running copies with this sandbox's files: all of them, or none. They outlive it."""
-        forks = _block(self._inner.fork(count, labels=labels, annotations=annotations, memory=memory))
+        forks = _block(self._inner.fork(count, labels=labels, annotations=annotations, memory=memory, queue=queue, on_queue=on_queue))
         return [self._wrap(sandbox) for sandbox in forks]
 
     run = _blocking(AsyncSandbox.run)
@@ -265,6 +267,7 @@ class Sandbox(_Wrapper[AsyncSandbox]):
     connect = _blocking(AsyncSandbox.connect)
     snapshot = _blocking(AsyncSandbox.snapshot)
     restore = _blocking(AsyncSandbox.restore)
+    resize = _blocking(AsyncSandbox.resize)
     update_network = _blocking(AsyncSandbox.update_network)
     egress_log = _blocking(AsyncSandbox.egress_log)
     suspend = _blocking(AsyncSandbox.suspend)

@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 from google.protobuf import json_format
 
-from . import _client, _commands, _network, _options, _ports, _schema, _snapshots, _suspension
+from . import _client, _commands, _network, _options, _ports, _queue, _schema, _snapshots, _suspension
 from ._client import AsyncClient
 from ._commands import AsyncCommand, Output, Result
 from ._errors import ApiError, BossError, NotStarted, Unavailable
@@ -67,7 +67,11 @@ class AsyncSandbox:
             raise ValueError("name= names one sandbox: use labels= for many")
         template = _options.build_template(image, options, await client._default_network())
         pod = _schema.message("Pod", metadata=template.metadata, spec=template.spec)
-        return await cls._launch(client, pod, count, timeout, options.get("name"))
+        async with _queue.waiter(client, options.get("queue", False), options.get("on_queue")) as waiter:
+            pod.spec.MergeFrom(_schema.message("PodSpec", queue=waiter.request))
+            if waiter.request and count > 1:
+                pod.metadata.labels["boss.dev/queue-group"] = _options.unique_name("group")
+            return await cls._launch(client, pod, count, timeout, options.get("name"), waiter)
 
     @classmethod
     async def get(cls, name: str, *, client: AsyncClient | None = None) -> Self:
@@ -94,7 +98,7 @@ class AsyncSandbox:
     ) -> None:
         """Creates a SandboxPool that keeps `size` such sandboxes ready, and waits until it does."""
         _options.check(image, options)
-        if unsupported := options.keys() & {"pool", "name", "expires", "idle"}:
+        if unsupported := options.keys() & {"pool", "name", "expires", "idle", "queue", "on_queue"}:
             raise ValueError(f"{min(unsupported)}= cannot be used for a pool")
         client = client or _client.default()
         timeout = _options.seconds(options.get("start_timeout", _START_TIMEOUT))
@@ -194,17 +198,36 @@ class AsyncSandbox:
         labels: Mapping[str, str] | None = None,
         annotations: Mapping[str, str] | None = None,
         memory: bool = False,
+        queue: Duration | bool = False,
+        on_queue: _queue.OnQueue | None = None,
     ) -> builtins.list[Self]:
         """Creates running copies with its files, and with `memory` its processes: all of them, or none. They outlive it."""
         _check_count(count)
         client = self._pod.client
-        response = await self._pod.operate("Fork", count=count, labels=labels, annotations=annotations, memory=memory)
-        forks = [type(self)(client, pod) for pod in response.pods]
-        async with _delete_on_failure(client, {fork.name: fork._pod.id for fork in forks}, _options.seconds(_START_TIMEOUT)):
-            if memory and not response.memory:
-                raise _snapshots.memory_unsupported()
-            await _map_concurrently(lambda fork: fork._pod.wait_until(is_ready), forks)
+        request = {"count": count, "labels": labels, "annotations": annotations, "memory": memory}
+        async with _queue.waiter(client, queue, on_queue) as waiter:
+            response = await self._pod.operate("Fork", **request, queue=waiter.request)
+            forks = [type(self)(client, pod) for pod in response.pods]
+            uids = {fork.name: fork._pod.id for fork in forks}
+            async with _delete_on_failure(client, uids, _options.seconds(_START_TIMEOUT)) as start_timeout:
+                if memory and not response.memory:
+                    raise _snapshots.memory_unsupported()
+                await waiter.admit((fork._pod for fork in forks), start_timeout)
+                await _map_concurrently(lambda fork: fork._pod.wait_until(is_ready), forks)
         return forks
+
+    async def resize(
+        self,
+        *,
+        cpu: str | float | None = None,
+        memory: str | None = None,
+        cpu_request: str | float | None = None,
+        memory_request: str | None = None,
+    ) -> None:
+        """Changes the given limits and requests without a restart. Fails, and changes nothing, if it uses more than `memory`."""
+        lists = {"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": cpu_request, "memory": memory_request}}
+        resources = {kind: {name: str(value) for name, value in items.items() if value is not None} for kind, items in lists.items()}
+        self._pod.cached = (await self._pod.operate("Resize", resources=resources)).pod
 
     async def update_network(self, **options: Unpack[NetworkOptions]) -> None:
         """Replaces the given rules. Returns once the node enforces them and has ended the connections that they do not allow."""
@@ -235,8 +258,10 @@ class AsyncSandbox:
         self._pod.cached = (await self._pod.operate("Move", node_name=to or "")).pod
         return str(self._pod.cached.spec.node_name)
 
-    async def resume(self) -> None:
+    async def resume(self, *, queue: Duration | bool = False, on_queue: _queue.OnQueue | None = None) -> None:
         """Resumes a suspended sandbox, or wakes an idle or hibernated one. It is not an error if the sandbox is running."""
+        async with _queue.waiter(self._pod.client, queue, on_queue) as waiter:
+            await waiter.resume(self._pod)
         await _suspension.resume(self._pod)
 
     async def set_expiry(self, expires: Duration) -> None:
@@ -254,7 +279,7 @@ class AsyncSandbox:
 
     @classmethod
     async def _launch(
-        cls, client: AsyncClient, template: Any, count: int, timeout: float, name: str | None
+        cls, client: AsyncClient, template: Any, count: int, timeout: float, name: str | None, waiter: _queue.Waiter
     ) -> builtins.list[Self]:
         uids: dict[str, str] = {}
 
@@ -271,9 +296,11 @@ class AsyncSandbox:
             uids[pod_name] = created.metadata.uid
             return cls(client, created)
 
-        async with _delete_on_failure(client, uids, timeout):
+        async with _delete_on_failure(client, uids, timeout) as start_timeout:
             names = [name or _options.unique_name("sandbox") for _ in range(count)]
-            sandboxes: builtins.list[Self] = await _map_concurrently(create, names)
+            async with waiter.creating(count):
+                sandboxes: builtins.list[Self] = await _map_concurrently(create, names)
+            await waiter.admit((sandbox._pod for sandbox in sandboxes), start_timeout)
             await _map_concurrently(lambda sandbox: sandbox._pod.wait_until(is_ready), sandboxes)
         return sandboxes
 
@@ -317,11 +344,11 @@ async def _map_concurrently(work: Callable[[Any], Awaitable[T]], items: Iterable
 
 
 @contextlib.asynccontextmanager
-async def _delete_on_failure(client: AsyncClient, uids: dict[str, str], timeout: float) -> AsyncIterator[None]:
+async def _delete_on_failure(client: AsyncClient, uids: dict[str, str], timeout: float) -> AsyncIterator[asyncio.Timeout]:
     """Deletes the pods if the block fails, is cancelled or takes too long."""
     try:
-        async with asyncio.timeout(timeout):
-            yield
+        async with asyncio.timeout(timeout) as limit:
+            yield limit
     except BaseException as error:
         # Pods that cannot be deleted expire later.
         with contextlib.suppress(BossError):

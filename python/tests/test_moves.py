@@ -27,6 +27,13 @@ class MovesTest(unittest.TestCase):
                 counter.write("\n")
                 self.assertEqual(next(counter).data, b"%d\n" % count)
 
+    def test_a_fork_has_the_size_that_its_source_was_resized_to(self) -> None:
+        with Sandbox(IMAGE, memory="64Mi") as box:
+            box.resize(cpu=0.5, cpu_request="1m", memory="96Mi")
+            with box.fork()[0] as fork:
+                resources = fork.manifest()["status"]["containerStatuses"][0]["resources"]
+                self.assertEqual(resources, {"limits": {"cpu": "500m", "memory": "96Mi"}, "requests": {"cpu": "1m", "memory": "4Mi"}})
+
     def test_a_fork_with_memory_has_the_processes_of_its_source(self) -> None:
         with Sandbox(IMAGE) as box:
             box.start("sleep 600")

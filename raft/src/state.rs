@@ -38,6 +38,7 @@ mod version;
 
 pub(crate) use apply::apply_next;
 pub use apply::{Applied, apply, preview};
+pub use decide::qos::class_of as qos_class_of;
 pub use digest::Digest;
 pub use historical::HistoricalReadError;
 pub use history::{Event, EventId, EventKind, Expired, History, HistoryPage, WatchFilter};

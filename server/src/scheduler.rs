@@ -2,6 +2,7 @@
 //! storage or runtime.
 
 mod affinity_index;
+mod blocked;
 mod claims;
 pub mod classes;
 pub mod cluster;
@@ -9,7 +10,10 @@ mod explain;
 pub mod explanation;
 mod images;
 mod inter_pod;
+mod memory;
 mod moves;
+pub(crate) mod node_groups;
+mod order;
 pub mod place_on_create;
 mod preempt;
 pub(crate) mod pulls;
@@ -18,7 +22,12 @@ mod rankings;
 mod remedies;
 pub(crate) mod restore;
 mod score;
+mod shares;
 pub mod state;
+mod unsatisfiable;
+pub(crate) mod waiting;
+
+use std::collections::BTreeSet;
 
 use boss_proto::{
     features::{self, Needed},
@@ -302,8 +311,13 @@ impl<'a> Evaluator<'a> {
         let inter_pod = self.constraints.check(node);
         // Node pressure rejects new pods like any other reason, but it is transient: pods that are
         // already bound stay.
+        let mut under_pressure: BTreeSet<Pressure> = pressures(node.status.as_ref()).collect();
+        // Only a queued pod waits for a forecast. The clients of other pods would give up.
+        if self.spec.queue.is_some() && self.cluster.memory.forecast(name, candidate).is_short {
+            under_pressure.insert(Pressure::Memory);
+        }
         let under_pressure =
-            pressures(node.status.as_ref()).map(|pressure| Rejected::Pressure { pressure });
+            under_pressure.into_iter().map(|pressure| Rejected::Pressure { pressure });
         let needs_address = self.pod.pod_summary().is_some_and(|pod| pod.has_own_network);
         let no_address = needs_address.then(|| no_free_address(candidate)).flatten();
         let devices = crate::admission::unimplemented::has_unsupported_host_devices(self.spec)
@@ -335,17 +349,15 @@ impl<'a> Evaluator<'a> {
         let providers = self.providers(name, candidate)?;
         let penalty = self.constraints.penalty(candidate.node);
         let pull_bytes = self.cluster.pull_bytes(name, &self.images);
+        let memory = self.cluster.memory.forecast(name, candidate);
         let fits = providers.into_iter().map(|provider| {
             let estimate = ReadyEstimate::new(self.spec, candidate, provider, pull_bytes);
-            let score = Score::new(self.spec, name, candidate, &estimate, penalty);
+            let score = Score::new(self.spec, name, candidate, &estimate, penalty, memory);
             Fit { score, provider: &provider.name, estimate }
         });
         fits.min_by_key(|fit| (fit.estimate.provider_us(), fit.provider)).ok_or_else(Vec::new)
     }
 }
-
-/// The addresses of a pod CIDR that no pod gets: the network, gateway and broadcast addresses.
-const RESERVED_ADDRESSES: u64 = 3;
 
 /// Rejects a node whose pod CIDR is exhausted. A node without a CIDR is assigned one for its first
 /// pod.
@@ -353,8 +365,9 @@ fn no_free_address(candidate: &Candidate<'_>) -> Option<Rejected> {
     let node = candidate.node;
     let in_use = node.status.iter().flat_map(|status| &status.pod_cidrs);
     let assigned = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
-    let range: Prefix = in_use.chain(assigned).next()?.parse().ok()?;
-    let count = range.size().saturating_sub(RESERVED_ADDRESSES);
+    let range: Prefix = in_use.clone().chain(assigned).next()?.parse().ok()?;
+    let additional = in_use.skip(1).filter_map(|text| text.parse().ok());
+    let count: u64 = additional.chain([range]).map(Prefix::pod_capacity).sum();
     (u64::from(candidate.addresses) >= count).then_some(Rejected::Addresses { count })
 }
 

@@ -20,14 +20,17 @@ const GROUPS: [(&str, &str); 7] = [
     ("Get started", "cluster doctor dev context login logout whoami ui"),
     (
         "Containers",
-        "run ps stop start restart suspend resume move extend reset snapshot fork egress kill rm gc inspect build image volume serve mcp",
+        "run ps stop start restart suspend resume move resize extend reset snapshot fork egress kill rm gc inspect build image volume serve mcp",
     ),
     (
         "Objects",
         "apply create get describe edit patch replace delete label annotate diff wait watch txn",
     ),
     ("Workloads", "rollout scale autoscale expose set"),
-    ("Debugging", "logs exec ssh command attach file cp port-forward url events top usage df why"),
+    (
+        "Debugging",
+        "logs exec ssh command attach file cp port-forward url events top usage df why queue",
+    ),
     ("Nodes and control plane", "node cordon uncordon drain taint profile bench verify"),
     ("Security", "auth token secret certs policy audit"),
 ];

@@ -86,6 +86,7 @@ const SUBRESOURCES: &[&str] = &[
     "finalizers",
     "images",
     "log",
+    "resize",
     "scale",
     "status",
     "token",

@@ -66,7 +66,7 @@ impl Sandbox {
         self.pod_of(self.operation_client().await?.write(build_request, send).await?)
     }
 
-    fn pod_of(&self, response: v1::SandboxResponse) -> Result<v1::Pod, Error> {
+    pub(super) fn pod_of(&self, response: v1::SandboxResponse) -> Result<v1::Pod, Error> {
         self.client.observe_revision(response.revision);
         Ok(response.pod.ok_or_else(|| malformed_response("a response without a pod"))?)
     }

@@ -15,6 +15,7 @@ mod logs;
 mod remove;
 mod session;
 mod stats;
+mod update;
 mod wait;
 
 use axum::{
@@ -50,6 +51,7 @@ pub(crate) fn routes() -> Router<Engine> {
         .route("/containers/{id}", delete(remove::remove))
         .route("/containers/{id}/json", get(inspect::inspect))
         .route("/containers/{id}/rename", post(create::rename))
+        .route("/containers/{id}/update", post(update::update))
         .route("/containers/{id}/start", post(lifecycle::start))
         .route("/containers/{id}/stop", post(lifecycle::stop))
         .route("/containers/{id}/restart", post(lifecycle::restart))

@@ -203,7 +203,7 @@ fn kind_entry(kind: Kind) -> Value {
 
 fn subresource_entry(parent: Kind, subresource: Subresource) -> Value {
     let (kind, group, verbs) = match subresource {
-        Subresource::Status | Subresource::EphemeralContainers => {
+        Subresource::Status | Subresource::EphemeralContainers | Subresource::Resize => {
             (parent.as_str(), None, &["get", "patch", "update"][..])
         }
         Subresource::Scale => ("Scale", Some("autoscaling"), &["get", "patch", "update"][..]),

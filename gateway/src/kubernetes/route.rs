@@ -91,18 +91,25 @@ pub(super) enum Subresource {
     Eviction,
     Token,
     EphemeralContainers,
+    Resize,
 }
 
 impl Subresource {
-    const ALL: [Self; 5] =
-        [Self::EphemeralContainers, Self::Status, Self::Scale, Self::Eviction, Self::Token];
+    const ALL: [Self; 6] = [
+        Self::EphemeralContainers,
+        Self::Resize,
+        Self::Status,
+        Self::Scale,
+        Self::Eviction,
+        Self::Token,
+    ];
 
     /// Returns the subresources that the kind has.
     pub(super) fn for_kind(kind: Kind) -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().filter(move |subresource| match subresource {
             Self::Status => kind.has_status(),
             Self::Scale => kind.has_scale(),
-            Self::Eviction | Self::EphemeralContainers => kind == Kind::Pod,
+            Self::Eviction | Self::EphemeralContainers | Self::Resize => kind == Kind::Pod,
             Self::Token => kind == Kind::ServiceAccount,
         })
     }
@@ -114,6 +121,7 @@ impl Subresource {
             Self::Eviction => "eviction",
             Self::Token => "token",
             Self::EphemeralContainers => "ephemeralcontainers",
+            Self::Resize => "resize",
         }
     }
 }

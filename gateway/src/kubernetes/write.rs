@@ -260,6 +260,7 @@ impl Change {
             Some(Subresource::Status) => Part::Status,
             Some(Subresource::Scale) => Part::Scale,
             Some(Subresource::EphemeralContainers) => Part::EphemeralContainers,
+            Some(Subresource::Resize) => Part::Resize,
             Some(Subresource::Eviction | Subresource::Token) => {
                 return Err(Status::method_not_allowed());
             }

@@ -4,7 +4,7 @@ use std::{fmt, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use boss_proto::{ids::Uid, intent::SandboxClass};
+use boss_proto::{ids::Uid, intent::SandboxClass, resize::Size};
 
 use crate::container::Container;
 
@@ -235,6 +235,30 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Returns the CPU and memory.
+    #[must_use]
+    pub fn size(&self) -> Size {
+        let size = Size {
+            cpu_request: self.cpu_millis_requested,
+            cpu_limit: self.cpu_millis_max,
+            memory_request: self.memory_bytes_requested,
+            memory_limit: self.memory_bytes_max,
+        };
+        size.with_default_requests()
+    }
+
+    /// Returns these limits with another size.
+    #[must_use]
+    pub fn with_size(&self, size: Size) -> Self {
+        Self {
+            cpu_millis_requested: size.cpu_request,
+            cpu_millis_max: size.cpu_limit,
+            memory_bytes_requested: size.memory_request,
+            memory_bytes_max: size.memory_limit,
+            ..self.clone()
+        }
+    }
+
     /// Returns whether no limit is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -104,6 +104,7 @@ const FEATURES: &[Feature] = &[
     Feature::Egress,
     Feature::EgressDeny,
     Feature::NetworkUpdate,
+    Feature::Resize,
     Feature::SharedNetwork,
     Feature::Devices,
     Feature::EphemeralContainers,

@@ -26,6 +26,7 @@ use boss_sandbox::{
     container::{FILES, RootFs, UPPER, external},
     disk_usage::DiskUsage,
     files::{self, Plan, Shim},
+    spec::Limits,
 };
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -90,6 +91,7 @@ const FEATURES: &[Feature] = &[
     Feature::Egress,
     Feature::EgressDeny,
     Feature::NetworkUpdate,
+    Feature::Resize,
 ];
 
 /// The runtime that creates the containers.
@@ -239,6 +241,12 @@ impl Provider for External {
         resources: &'a Resources,
     ) -> BoxFuture<'a, Result<Plan, Error>> {
         Box::pin(async move { self.complete_plan(plan, dir, resources) })
+    }
+
+    fn cgroup_limits(&self, dir: &Path, limits: Limits) -> io::Result<Limits> {
+        let launch: Launch = files::read(dir, LAUNCH)?.ok_or(io::ErrorKind::NotFound)?;
+        let with_overhead = shim::CgroupLimits::from_limits(&limits, &launch.engine);
+        Ok(Limits { memory_bytes_max: with_overhead.memory_bytes, ..limits })
     }
 
     fn guest(&self, dir: &Path) -> Arc<dyn Guest> {

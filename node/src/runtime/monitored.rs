@@ -9,6 +9,7 @@ mod orphaned;
 mod orphans;
 pub mod owner;
 mod pod_hibernation;
+mod resize;
 mod retained_files;
 mod state;
 mod store;
@@ -27,7 +28,7 @@ use std::{
 };
 
 use boss_base::{clock::Clock, failpoints};
-use boss_proto::{intent::Reason, v1};
+use boss_proto::{intent::Reason, resize::Size, v1};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     cgroup::Layout,
@@ -188,6 +189,9 @@ impl Monitored {
             }
             owner::create(&dir, self.provider.name()).map_err(create_failed)?;
             let mut plan = self.provider.prepare(self.plan(spec), &dir, resources).await?;
+            if plan.restore.is_some() {
+                self.settings.cgroups.mount_memory_cgroup(&mut plan.cgroups);
+            }
             plan.provider = Some(self.provider.name().to_owned());
             plan.image = resources
                 .image
@@ -421,6 +425,10 @@ impl Runtime for Monitored {
         sandboxes: &'a [(SandboxId, Values)],
     ) -> BoxFuture<'a, Vec<Result<Running, Error>>> {
         Box::pin(self.restore_sandboxes(sandboxes))
+    }
+
+    fn resize<'a>(&'a self, id: &'a SandboxId, size: Size) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.resize_sandbox(id, size))
     }
 
     fn pause<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Paused, Error>> {

@@ -27,7 +27,7 @@ use crate::config;
 pub(super) const NAME: &str = "process";
 
 /// The pod features that process sandboxes support.
-const FEATURES: [Feature; 16] = [
+const FEATURES: [Feature; 17] = [
     Feature::Containers,
     Feature::InitContainers,
     Feature::Sidecars,
@@ -39,6 +39,7 @@ const FEATURES: [Feature; 16] = [
     Feature::ActiveDeadline,
     Feature::FieldVariables,
     Feature::ResourceVariables,
+    Feature::Resize,
     Feature::Stdin,
     Feature::Tty,
     Feature::Stop,

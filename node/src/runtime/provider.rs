@@ -6,7 +6,7 @@ use std::{
 };
 
 use boss_proto::{intent::SandboxClass, v1};
-use boss_sandbox::{SandboxId, Spec, cgroup::Freezer, files::Plan};
+use boss_sandbox::{SandboxId, Spec, cgroup::Freezer, files::Plan, spec::Limits};
 use futures_util::future::BoxFuture;
 
 use super::{Error, Suspension, guest::Guest};
@@ -69,6 +69,12 @@ pub trait Provider: Send + Sync + 'static {
 
     /// Returns the interface to the sandbox: exec, attach, ports, files and usage.
     fn guest(&self, dir: &Path) -> Arc<dyn Guest>;
+
+    /// Returns the limits for the cgroups of a running sandbox that is resized to `limits`, or why it
+    /// cannot have them. Only called if the provider declares the feature `resize`.
+    fn cgroup_limits(&self, _dir: &Path, limits: Limits) -> std::io::Result<Limits> {
+        Ok(limits)
+    }
 
     /// Returns the provider's suspension method. The feature `suspend` is derived from this, not
     /// from [`Provider::capabilities`].

@@ -50,6 +50,18 @@ impl fmt::Debug for crate::v1::ReviewTokenRequest {
     }
 }
 
+impl fmt::Debug for crate::v1::PeerGrant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerGrant").field("node_name", &self.node_name).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for crate::v1::PrepareImageRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PrepareImageRequest").field("image", &self.image).finish_non_exhaustive()
+    }
+}
+
 impl fmt::Debug for crate::v1::StorageKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StorageKey").field("secret", &Redacted(self.secret.len())).finish()
@@ -254,6 +266,7 @@ impl fmt::Debug for PatchRequest {
             .field("status", &self.status)
             .field("scale", &self.scale)
             .field("ephemeral_containers", &self.ephemeral_containers)
+            .field("resize", &self.resize)
             .field("preconditions", &self.preconditions)
             .field("dry_run", &self.dry_run)
             .field("field_manager", &self.field_manager)

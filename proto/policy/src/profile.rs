@@ -135,6 +135,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     // Administrators decide which runtime classes exist, and the pod's class is checked separately.
     ("spec.runtimeClassName", Class::Harmless),
     ("spec.runtimeHandler", Class::Harmless),
+    ("spec.countsInitContainers", Class::Harmless),
     ("spec.overhead", Class::Harmless),
     // Admission checks the pod with each candidate class.
     ("spec.candidateClasses", Class::Harmless),
@@ -249,6 +250,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.topologySpreadConstraints", Class::Harmless),
     ("spec.schedulerName", Class::Harmless),
     ("spec.schedulingGates", Class::Harmless),
+    ("spec.queue", Class::Harmless),
     // Only the servers set these fields.
     ("spec.priority", Class::Harmless),
     ("spec.preemptionPolicy", Class::Harmless),

@@ -15,8 +15,10 @@ mod forks;
 mod hibernation;
 mod moves;
 mod pools;
-mod qos;
+pub(super) mod qos;
+mod queue;
 mod replace;
+mod resize;
 mod restart;
 mod restore;
 mod txn;
@@ -221,7 +223,8 @@ fn authorize_references(
 ) -> DecideResult<()> {
     let object = match &operation.action {
         Some(Action::Create(create)) => create.object.as_ref(),
-        Some(Action::Update(update)) => update.object.as_ref(),
+        // A resize gives the caller no access to what the pod references.
+        Some(Action::Update(update)) if !operation.resize => update.object.as_ref(),
         _ => None,
     };
     // Only pods and templates have references, so other kinds skip the lookup of the stored object.

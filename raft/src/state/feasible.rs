@@ -14,6 +14,7 @@ use boss_proto::{
     v1::{Node, PodSpec, Provider, Taint},
 };
 
+pub(crate) use self::amounts::free;
 pub use self::{
     affinity::{
         AffinityTarget, HOSTNAME_LABEL, NamespaceLabels, matches_pod, required_anti_affinity,

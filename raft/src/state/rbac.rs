@@ -114,6 +114,9 @@ impl<'a> Attributes<'a> {
             Action::Update(_) if operation.scale => {
                 Self::for_object(verb, key).with_subresource("scale")
             }
+            Action::Update(_) if operation.resize => {
+                Self::for_object(verb, key).with_subresource("resize")
+            }
             Action::Update(_) if operation.ephemeral_containers => {
                 Self::for_object(verb, key).with_subresource("ephemeralcontainers")
             }

@@ -151,7 +151,10 @@ impl Change {
         }
         report.finish()?;
 
-        escalation::check(view, identity, old, object)?;
+        // A resize gives the caller no access to what the pod references.
+        if !context.is_resize() {
+            escalation::check(view, identity, old, object)?;
+        }
         super::fast_sandbox::check(view, identity, old, object)?;
         context.check_critical(old, object)?;
         handler(object)?.authorize(&request)?;

@@ -51,7 +51,12 @@ impl AdmissionContext<'_> {
         })?;
         let body = manifest::value_from_json(&patch.body).map_err(malformed)?;
         let edit = match patch.r#type() {
-            Type::Apply if !request.status && !request.scale && !request.ephemeral_containers => {
+            Type::Apply
+                if !request.status
+                    && !request.scale
+                    && !request.ephemeral_containers
+                    && !request.resize =>
+            {
                 return self.apply_kubernetes(key, request, (patch, form), body);
             }
             Type::Json => Edit::Json(&body),
@@ -72,6 +77,13 @@ impl AdmissionContext<'_> {
         if is_redacted && matches!(edit, Edit::Json(_)) {
             let reason = "a JSON patch can test and copy the values of a Secret, so it requires permission to get the Secret";
             return Err(Refusal::Forbidden { reason: reason.to_owned() });
+        }
+        if request.resize {
+            let base = super::resize::with_explicit_requests(&stored.object);
+            let imported = boss_kubernetes::change(&base, form, edit)?.imported;
+            let object = self.report_unknown_fields(imported, patch)?;
+            check_key(key, &object)?;
+            return self.resize(&stored, &base, object, request);
         }
         let (imported, managers) = match (request.status, request.scale) {
             (true, _) => (boss_kubernetes::change_status(&stored.object, form, edit)?, None),

@@ -55,6 +55,10 @@ impl AdmissionContext<'_> {
         let verb = kubernetes::required_verb(&request);
         let attributes = Attributes::for_object(verb, &key);
         self.authorize(&match (request.status, request.scale) {
+            _ if request.resize => {
+                super::resize::check_request(self.view.apply_version(), &key, &request)?;
+                attributes.with_subresource(super::resize::SUBRESOURCE)
+            }
             _ if request.ephemeral_containers => {
                 let attributes = attributes.with_subresource("ephemeralcontainers");
                 self.check_ephemeral_request(&key, &request, &attributes)?;
@@ -76,6 +80,7 @@ impl AdmissionContext<'_> {
             return Ok(Operation {
                 scale: request.scale,
                 ephemeral_containers: request.ephemeral_containers,
+                resize: request.resize,
                 patch: verb == "patch",
                 ..retry
             }
@@ -84,6 +89,7 @@ impl AdmissionContext<'_> {
         self.notes.borrow_mut().subresource = match (request.scale, request.ephemeral_containers) {
             (true, _) => "scale",
             (_, true) => "ephemeralcontainers",
+            _ if request.resize => super::resize::SUBRESOURCE,
             _ => "",
         };
         let mut pending = match &request.kubernetes {
@@ -106,6 +112,7 @@ impl AdmissionContext<'_> {
         operation.patch = verb == "patch";
         operation.scale = request.scale;
         operation.ephemeral_containers = request.ephemeral_containers;
+        operation.resize = request.resize;
         Ok(pending)
     }
 
@@ -127,6 +134,9 @@ impl AdmissionContext<'_> {
                 "cannot be patched, nor can namespace and kind",
                 "",
             ));
+        }
+        if request.resize {
+            return self.resize(&stored, &stored.object, object, request);
         }
         if request.ephemeral_containers {
             return self.update_ephemeral_containers(&stored, object, request);

@@ -10,7 +10,7 @@ use super::AdmissionContext;
 /// Subresources other than status and scale, which are in the table of kinds.
 const SUBRESOURCES: [(Kind, &[&str]); 5] = [
     (Kind::Node, &["images"]),
-    (Kind::Pod, &["attach", "ephemeralcontainers", "exec", "log", "proxy"]),
+    (Kind::Pod, &["attach", "ephemeralcontainers", "exec", "log", "proxy", "resize"]),
     (Kind::SandboxPool, &["claim"]),
     (Kind::Service, &["proxy"]),
     (Kind::ServiceAccount, &["token"]),

@@ -139,6 +139,8 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Accounting/GetNodeQuota", Access::Agent),
     // Nodes are listed only for callers who may list them.
     ("/boss.v1.Placement/Explain", permission("get")),
+    // The permission is on pods. The position of one pod requires `get` instead.
+    ("/boss.v1.Placement/ListQueue", permission("list")),
     // Node names and messages are included only for callers who may list nodes.
     ("/boss.v1.SandboxClasses/List", Access::Authenticated),
     ("/boss.v1.Discovery/ListCustomResources", Access::Authenticated),
@@ -147,6 +149,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Images/List", Access::Permission { verb: "get", subresource: "images" }),
     ("/boss.v1.Images/Import", Access::Permission { verb: "create", subresource: "images" }),
     ("/boss.v1.Images/Pull", Access::Permission { verb: "create", subresource: "images" }),
+    ("/boss.v1.Images/Prepare", Access::Permission { verb: "create", subresource: "images" }),
     ("/boss.v1.Images/Remove", Access::Permission { verb: "delete", subresource: "images" }),
     ("/boss.v1.Images/Prune", Access::Permission { verb: "delete", subresource: "images" }),
     // These permissions are on the claims of the namespace that the volume came from.
@@ -160,6 +163,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Sandboxes/Hibernate", permission("patch")),
     ("/boss.v1.Sandboxes/Wake", permission("patch")),
     ("/boss.v1.Sandboxes/Move", permission("patch")),
+    ("/boss.v1.Sandboxes/Resize", Access::Permission { verb: "patch", subresource: "resize" }),
     ("/boss.v1.Sandboxes/UpdateNetwork", permission("update")),
     ("/boss.v1.Sandboxes/ConfirmMembership", Access::Agent),
     ("/boss.v1.Sandboxes/ReadEgressLog", Access::Permission { verb: "get", subresource: "log" }),
@@ -178,6 +182,10 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.StorageBlobs/Resolve", Access::Agent),
     ("/boss.v1.StorageBlobs/Read", Access::Agent),
     ("/boss.v1.StorageBlobs/Review", Access::Agent),
+    // Only for public images, and those that the node stores or its pods name.
+    ("/boss.v1.StorageBlobs/Index", Access::Agent),
+    ("/boss.v1.StorageBlobs/ReadRanges", Access::Agent),
+    ("/boss.v1.StorageBlobs/ReviewIndexes", Access::Agent),
     ("/grpc.health.v1.Health/Check", Access::Open),
     ("/grpc.health.v1.Health/Watch", Access::Open),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Access::Authenticated),
@@ -187,6 +195,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.peer.v1.Forward/Heartbeats", Access::Server),
     ("/boss.peer.v1.Forward/Locate", Access::Server),
     ("/boss.peer.v1.Forward/WakePod", Access::Server),
+    ("/boss.peer.v1.Forward/UpdateImageIndex", Access::Server),
     ("/boss.peer.v1.Forward/OpenStream", Access::Server),
     ("/boss.peer.v1.Forward/Describe", Access::Server),
     ("/boss.peer.v1.Forward/Cluster", Access::Server),
@@ -256,7 +265,7 @@ pub enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 25] = [
+const ALWAYS_AUDITED: [&str; 26] = [
     "/boss.v1.Cluster/Backup",
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
@@ -275,6 +284,7 @@ const ALWAYS_AUDITED: [&str; 25] = [
     "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
+    "/boss.v1.Images/Prepare",
     "/boss.v1.Images/Remove",
     "/boss.v1.Images/Prune",
     "/boss.v1.Volumes/Restore",
@@ -316,6 +326,7 @@ const STREAMS: &[&str] = &[
     "/boss.v1.Profiles/Collect",
     "/boss.v1.Blobs/Read",
     "/boss.v1.StorageBlobs/Read",
+    "/boss.v1.StorageBlobs/ReadRanges",
     "/boss.v1.PodSnapshots/ReadLayer",
     "/boss.v1.Cluster/SaveSnapshot",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
@@ -546,6 +557,7 @@ mod tests {
             "/boss.v1.Sandboxes/Hibernate",
             "/boss.v1.Sandboxes/Wake",
             "/boss.v1.Sandboxes/Move",
+            "/boss.v1.Sandboxes/Resize",
             "/boss.v1.Sandboxes/UpdateNetwork",
             "/boss.v1.Cluster/AddServer",
             "/boss.v1.Cluster/RemoveServer",
@@ -574,6 +586,7 @@ mod tests {
             "/boss.v1.Sandboxes/ReadEgressLog",
             "/boss.v1.Sandboxes/ConfirmMembership",
             "/boss.v1.Placement/Explain",
+            "/boss.v1.Placement/ListQueue",
             "/boss.v1.SandboxClasses/List",
             "/boss.v1.Discovery/ListCustomResources",
             "/boss.v1.Cluster/Status",
@@ -606,6 +619,9 @@ mod tests {
             "/boss.v1.StorageBlobs/Resolve",
             "/boss.v1.StorageBlobs/Read",
             "/boss.v1.StorageBlobs/Review",
+            "/boss.v1.StorageBlobs/Index",
+            "/boss.v1.StorageBlobs/ReadRanges",
+            "/boss.v1.StorageBlobs/ReviewIndexes",
             "/boss.v1.BuildContexts/FindMissing",
             "/boss.v1.PodSnapshots/Verify",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",

@@ -6,6 +6,7 @@ mod fork;
 mod hibernation;
 mod membership;
 mod network;
+mod resize;
 mod restore;
 mod rollback;
 
@@ -147,6 +148,17 @@ impl Sandboxes for SandboxesService {
             Box::pin(call.move_pod(message)).await?,
             hibernation::warning_after_move,
         ))
+    }
+
+    async fn resize(
+        &self,
+        request: Request<v1::ResizeRequest>,
+    ) -> Result<Response<v1::SandboxResponse>, Status> {
+        let resize = request.get_ref();
+        let call =
+            self.begin(&request, resize.sandbox.as_ref(), resize.request_id.as_ref()).await?;
+        let (response, warnings) = Box::pin(call.resize(resize)).await?;
+        Ok(with_warnings(response, &warnings))
     }
 
     async fn update_network(

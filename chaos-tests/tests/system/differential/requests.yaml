@@ -10,6 +10,8 @@ accepted:
     paths: [.body.spec.template.spec.serviceAccount, .body.spec.jobTemplate.spec.template.spec.serviceAccount]
     reason: The default service account is filled into the template, where Kubernetes fills it into each pod.
   - {request: kind Pod, paths: [.body.spec.tolerations], reason: Boss's delay before it evicts the pods of a lost node is no toleration.}
+  - {request: resize, paths: [.body.spec.tolerations, .body.status], reason: "As for any pod; and only Boss runs its scheduler here."}
+  - {request: refused resize, paths: [.body.details.causes, .body.message], reason: Boss states the first broken rule in its own words.}
   - {request: kind PersistentVolumeClaim, paths: [.body.metadata.finalizers], reason: Boss protects a claim that is in use without a finalizer.}
   - {request: kind DaemonSet, paths: [.body.metadata.annotations], reason: Boss has no deprecated annotation for the template's generation.}
   - request: kind Deployment after
@@ -195,6 +197,55 @@ requests:
   - name: access review
     send: POST /apis/authorization.k8s.io/v1/subjectaccessreviews
     body: {apiVersion: authorization.k8s.io/v1, kind: SubjectAccessReview, spec: {user: ada, resourceAttributes: {namespace: shop, verb: delete, resource: pods}}}
+  - name: resize needs a pod
+    send: POST /api/v1/namespaces/shop/pods
+    body:
+      metadata: {name: sized}
+      spec:
+        serviceAccountName: web
+        automountServiceAccountToken: false
+        containers: [{name: web, image: "localhost/web:1", resources: {requests: {cpu: 100m}, limits: {cpu: 200m, memory: 64Mi}}}]
+        initContainers:
+          - {name: setup, image: "localhost/web:1", resources: {limits: {cpu: 100m, memory: 32Mi}}}
+          - {name: proxy, image: "localhost/web:1", restartPolicy: Always, resources: {limits: {cpu: 100m, memory: 32Mi}}}
+  - name: refused resize to another QoS class
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {containers: [{name: web, resources: {requests: {cpu: 200m}}}]}}
+  - name: refused resize that removes a limit
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {containers: [{name: web, resources: {limits: {cpu: null}}}]}}
+  - name: refused resize below the request
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {containers: [{name: web, resources: {limits: {memory: 32Mi}}}]}}
+  - name: refused resize of the disk
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {containers: [{name: web, resources: {limits: {ephemeral-storage: 1Gi}}}]}}
+  - name: refused resize of an init container
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {initContainers: [{name: setup, resources: {limits: {cpu: 200m}}}]}}
+  - name: refused resize of an unknown container
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {containers: [{name: other, image: other}]}}
+  - name: resize keeps the default request
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {containers: [{name: web, resources: {limits: {memory: 128Mi}}}]}}
+  - name: resize a sidecar
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {spec: {initContainers: [{name: proxy, resources: {limits: {cpu: 300m}}}]}}
+  - name: resize ignores other fields
+    send: PATCH /api/v1/namespaces/shop/pods/sized/resize
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {metadata: {labels: {a: b}}, spec: {containers: [{name: web, image: other}]}}
+  - name: resize can be read
+    send: GET /api/v1/namespaces/shop/pods/sized/resize
   - name: eviction
     send: POST /api/v1/namespaces/shop/pods/single/eviction
     body: {apiVersion: policy/v1, kind: Eviction, metadata: {name: single}}

@@ -63,6 +63,19 @@ class Containers(unittest.TestCase):
         container.kill()
         wait_until(lambda: not CLIENT.api.containers(all=True, filters={"id": container.id}))
 
+    def test_an_update_changes_limits_without_a_restart(self) -> None:
+        container = self.start()
+        pid = state(container)["Pid"]
+        container.update(mem_limit="96m", memswap_limit="96m", cpu_quota=50_000)
+        for options in ({"mem_limit": "1m"}, {"mem_limit": "64m", "mem_reservation": "80m"}):
+            with self.assertRaises(docker.errors.APIError) as raised:
+                container.update(**options)
+            self.assertEqual(raised.exception.status_code, 400)
+        container.reload()
+        self.assertEqual([container.attrs["HostConfig"][name] for name in ("Memory", "CpuQuota")], [96 << 20, 50_000])
+        self.assertEqual(container.stats(stream=False)["memory_stats"]["limit"], 96 << 20)
+        self.assertEqual(state(container)["Pid"], pid)
+
     def test_a_signal_reaches_the_main_process(self) -> None:
         container = self.start("trap 'exit 7' USR1; echo ready; sleep 600 & wait", mem_limit="64m")
         wait_until(container.logs)

@@ -103,6 +103,7 @@ fn host_config(container: &Container) -> Value {
         "Privileged": false, "ReadonlyRootfs": false, "CapAdd": null, "CapDrop": null,
         "SecurityOpt": null, "PidMode": "", "IpcMode": "private", "Runtime": crate::system::DEFAULT_RUNTIME,
         "Memory": 0, "MemorySwap": 0, "NanoCpus": 0, "CpuShares": 0, "CpuQuota": 0, "CpuPeriod": 0,
+        "MemoryReservation": 0,
     });
     for (name, value) in container.config["HostConfig"].as_object().into_iter().flatten() {
         host[name] = value.clone();

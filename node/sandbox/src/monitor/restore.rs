@@ -192,7 +192,9 @@ impl Restorer<'_> {
             };
             mounts.iter().any(is_same)
         };
-        let all = saved.mounts.iter().chain(&template.mounts);
+        // The template has the memory cgroup even if the saved container started without a limit.
+        let is_required = |mount: &&ExternalMount| mount.path != Path::new("/sys/fs/cgroup/memory");
+        let all = saved.mounts.iter().chain(template.mounts.iter().filter(is_required));
         let mut different =
             all.filter(|mount| !(has(&saved.mounts, mount) && has(&template.mounts, mount)));
         let Some(ExternalMount { path, .. }) = different.next() else { return Ok(()) };

@@ -313,7 +313,13 @@ impl Source<'_> {
     /// Refuses volumes that the restored container would have no room for. Other containers may have
     /// written them, but a restore counts them toward this one.
     fn check_memory_limit(&self, volume_bytes: u64) -> io::Result<()> {
-        let limit = self.plan.spec.limits.memory_bytes_max.filter(|_| volume_bytes > 0);
+        // The container may have been resized since the monitor read its plan.
+        let limit = self
+            .plan
+            .cgroups
+            .iter()
+            .find_map(|group| group.memory_usage()?.limit_bytes)
+            .filter(|_| volume_bytes > 0);
         let Some(limit) = limit else { return Ok(()) };
         if volume_bytes + crate::cgroup::anonymous_bytes(&self.plan.cgroups).unwrap_or(0) <= limit {
             return Ok(());

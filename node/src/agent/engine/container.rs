@@ -17,6 +17,7 @@ use crate::{
         engine::{
             lifecycle::Phase,
             order::{OrderState, Role},
+            resize::ResizeState,
         },
         intent::is_temporary,
         probes::{Checks, Health},
@@ -63,6 +64,7 @@ pub(crate) struct Container {
     /// Stops the probes when it is dropped.
     pub(crate) probe_guard: Option<DropGuard>,
     pub(crate) stop_reason: Option<StopReason>,
+    pub(crate) resize: ResizeState,
     /// The state of a remote sandbox that has not started yet or is unreachable.
     pub(crate) remote: Option<crate::runtime::remote::StatusOverride>,
     /// Whether the next execution starts without the writable layer of the previous execution.
@@ -114,6 +116,7 @@ impl Container {
             has_started: false,
             probe_guard: None,
             stop_reason: None,
+            resize: ResizeState::default(),
             remote: None,
             has_lost_files: false,
             is_resumed: false,
@@ -159,6 +162,7 @@ impl Container {
     pub(crate) fn begin_execution(&mut self, attempt: u32) {
         self.attempt = attempt;
         self.stop_reason = None;
+        self.resize = ResizeState::default();
         self.health = Health::default();
         self.is_unwatched = false;
         self.runs += 1;

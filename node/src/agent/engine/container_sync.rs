@@ -61,6 +61,7 @@ impl Engine {
             }
         }
         self.sync_suspension(uid);
+        self.sync_size(uid);
         self.sync_hibernation(uid);
         if self.pods.get_mut(uid).is_some_and(|pod| std::mem::take(&mut pod.status_changed)) {
             self.report(uid);
@@ -178,6 +179,7 @@ impl Engine {
                 self.handle_exit(uid, index, Exit::new(kind, 0, finished_at_us), String::new());
             }
             Progress::Exited(exit, message) => self.handle_exit(uid, index, exit, message),
+            Progress::Resize(event) => self.handle_resize(uid, index, event),
             Progress::Health(event) => self.handle_health(uid, index, &event),
             Progress::DiskLimitExceeded { bytes, bytes_max } => {
                 self.fail_for_disk_limit(uid, bytes, bytes_max)

@@ -32,6 +32,19 @@ impl Engine {
         self.fail(uid, reason, message);
     }
 
+    /// Fails the pods that get an I/O error from their image, so that it is not blamed on their programs.
+    pub(super) fn fail_for_image(&mut self, failure: &crate::artifacts::ReadFailure) {
+        for (uid, image) in self.deps.resources.readers(failure) {
+            let Some(pod) = self.pods.get_mut(&uid) else { continue };
+            let is_running = pod.phase() == Phase::Running && !pod.hibernation.holds_files();
+            if is_running || failure.cgroups.contains(uid.as_str()) {
+                pod.grace = Duration::ZERO;
+                let message = format!("cannot read the image {image}: {}", failure.cause);
+                self.fail(&uid, Reason::ImageUnavailable, message);
+            }
+        }
+    }
+
     pub(super) fn fail_for_deadline(&mut self, uid: &Uid) {
         let spec = self.desired.get(uid).and_then(|pod| pod.spec.as_ref());
         let seconds = spec.and_then(|spec| spec.active_deadline_seconds).unwrap_or_default();
@@ -135,6 +148,7 @@ impl Engine {
         local.apply_hibernation_to_status(desired, &mut status, now_ms);
         local.apply_inodes_to_status(desired, &mut status, now_ms);
         local.apply_stopped_move_to_status(desired, &mut status);
+        local.apply_resize_to_status(desired, &mut status, now_ms);
         super::remote::override_status(local, &mut status);
         self.deps.reporter.submit(uid.clone(), desired.clone(), status);
     }

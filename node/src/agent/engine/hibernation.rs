@@ -432,7 +432,10 @@ enum SaveStep {
 /// Decides what to do about a pod that should be hibernated and has no checkpoint.
 fn next_step(pod: &Pod) -> SaveStep {
     let is_changing = |container: &Container| {
-        container.is_unwatched || container.phase == Phase::Starting || container.health.is_in_hook
+        container.is_unwatched
+            || container.resize.is_in_flight
+            || container.phase == Phase::Starting
+            || container.health.is_in_hook
     };
     match pod.phase() {
         Phase::Running if pod.containers.iter().any(is_changing) => return SaveStep::Wait,
@@ -442,6 +445,10 @@ fn next_step(pod: &Pod) -> SaveStep {
     let mut saved = Vec::new();
     for (index, container) in pod.containers.iter().enumerate() {
         let Container { name, role, running, stop_reason, .. } = container;
+        // It could not be restored under the limit in its spec.
+        if let Some((_, message)) = &container.resize.failure {
+            return SaveStep::Refuse(format!("{message}; resize it again"));
+        }
         match role {
             Role::Ephemeral if running.is_some() => {
                 return SaveStep::Refuse(format!("the debug container {name} is running: end it"));

@@ -51,6 +51,8 @@ pub(crate) enum Progress {
     Suspension(super::suspension::SuspensionEvent),
     /// The pod's checkpoint was written or fetched, or that has failed.
     Hibernation(super::hibernation::HibernationEvent),
+    /// A resize has finished, or should be retried.
+    Resize(super::resize::ResizeEvent),
     /// The latest state reported by the shim of a remote sandbox.
     Remote(Option<runtime::remote::StatusOverride>),
     /// The pod's active deadline has passed.

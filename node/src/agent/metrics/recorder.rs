@@ -52,6 +52,13 @@ impl UsageRecorder {
         }
     }
 
+    /// Drops a pod's latest sample, so that the next one reads its limits again.
+    pub(crate) fn forget_latest(&self, uid: &Uid) {
+        if let Some(series) = self.lock().pods.get_mut(uid) {
+            series.latest = None;
+        }
+    }
+
     /// Returns a pod's samples of the last `seconds`, oldest first.
     pub(crate) fn pod_history(&self, uid: &Uid, seconds: u32) -> Vec<v1::UsageSample> {
         let state = self.lock();

@@ -17,7 +17,8 @@ const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";
 const READY: &str = "Ready";
 /// The conditions that the agent owns. All others belong to the servers.
-const AGENT_CONDITIONS: [&str; 9] = [
+const AGENT_CONDITIONS: [&str; 10] = [
+    boss_proto::resize::IN_PROGRESS,
     ADDRESS_CONDITION,
     INITIALIZED,
     CONTAINERS_READY,

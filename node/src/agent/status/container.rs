@@ -58,6 +58,7 @@ pub(super) fn status(inputs: &StatusInputs<'_>, entry: &ContainerInputs<'_>) -> 
         && has_ended
         && container.running.is_none()
         && container.last_exit.as_ref().is_some_and(Exit::is_success);
+    let running_spec = container.running.as_ref().and(container.spec.as_ref());
     ContainerStatus {
         name: container.name.clone(),
         state: Some(state),
@@ -69,6 +70,7 @@ pub(super) fn status(inputs: &StatusInputs<'_>, entry: &ContainerInputs<'_>) -> 
         image: entry.image.to_owned(),
         image_id: entry.image_id.clone(),
         readiness_failure: container.health.readiness_failure(&container.checks),
+        resources: running_spec.map(|spec| spec.limits.size().to_resources()),
     }
 }
 

@@ -52,4 +52,5 @@ pub(super) const FEATURES: &[Feature] = &[
     Feature::Egress,
     Feature::EgressDeny,
     Feature::NetworkUpdate,
+    Feature::Resize,
 ];

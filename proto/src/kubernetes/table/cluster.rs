@@ -73,7 +73,7 @@ fn nodes() -> Vec<Row> {
             .informative(json!({"providerID": "string"})),
         row("Taint").informative(json!({"timeAdded": "time"})),
         row("NodeStatus")
-            .internal(&["podAddresses", "podCIDRs", "runtimeCapabilities", "wireguardPublicKey"])
+            .internal(&["podAddresses", "podCIDRs", "podRangesMax", "runtimeCapabilities", "wireguardPublicKey"])
             .types(json!({"addresses": [{"address": "string", "type": "string"}]}))
             .defaults(json!({"nodeInfo": {}})),
         row("NodeImage").internal(&["digest", "imported", "size"]).derived(json!({"sizeBytes": "integer"})),

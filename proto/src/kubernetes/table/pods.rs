@@ -58,6 +58,7 @@ fn spec() -> Vec<Row> {
                 "expiry",
                 "hibernation",
                 "idle",
+                "queue",
                 "candidateClasses",
                 "execEnv",
                 "imageKeys",
@@ -76,6 +77,7 @@ fn spec() -> Vec<Row> {
                 "ttlSecondsAfterFinished",
                 "virtualMachine",
             ])
+            .internal(&["countsInitContainers"])
             .aliases(&[("serviceAccount", "serviceAccountName")])
             .keeps_zero(&["shareProcessNamespace"])
             .ignored(json!({

@@ -18,7 +18,9 @@ pub(super) fn set_class(registry: &Registry, object: &mut Object) {
     }
 }
 
-fn class_of(spec: &PodSpec) -> &'static str {
+/// The QoS class of a pod with this spec.
+#[must_use]
+pub fn class_of(spec: &PodSpec) -> &'static str {
     let is_unset = |pair: &(u64, u64)| *pair == (0, 0);
     let mut pairs = requests_and_limits(spec.resources.as_ref()).to_vec();
     // Pod-level resources take precedence, if there are any.

@@ -41,12 +41,17 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     let grace = stop_grace(&object);
     let keeps_generation = custom::keeps_generation(context.operation, &object);
     preserve_owned_fields(stored, &mut object);
+    super::queue::update(context, stored, &mut object);
     super::restore::mark(context.registry, stored, &mut object);
     let has_move_changed = hibernation::record_update(context, stored, update, &mut object);
     if context.registry.apply_version() >= STOP_GRACE && !stored.is_terminating() {
         set_grace(&mut object, grace);
     }
-    check_immutable(context, stored, &object)?;
+    if context.operation.resize {
+        super::resize::check(context, stored, &object)?;
+    } else {
+        check_immutable(context, stored, &object)?;
+    }
     if context.registry.apply_version() >= IMMUTABLE_CONFIG_MAPS {
         check_config_map(stored, &object)?;
     }

@@ -7,7 +7,8 @@ use boss_proto::{
     intent::{PodPhase, RunState},
     lifetime::{self, Suspension},
     quantity::{BitsPerSecond, Bytes, Devices, MilliCpu},
-    v1::{Node, Pod, PodSpec, ResourceList},
+    resize,
+    v1::{Node, Pod, PodSpec, ResourceList, Resources},
 };
 
 use super::{Rejected, ports::Ports};
@@ -51,26 +52,40 @@ impl ResourceAmounts {
     /// missing requests, plus its overhead.
     #[must_use]
     pub fn requested(pod: &PodSpec) -> Self {
-        let lists = std::iter::once(&pod.resources)
-            .chain(pod.containers.iter().map(|container| &container.resources));
         let overhead = pod.overhead.as_ref().map(Self::from_list).unwrap_or_default();
-        lists.flatten().fold(overhead, |sum, resources| {
+        overhead.plus(Self::total(pod, |resources| {
             let requests = resources.requests.as_ref().map(Self::from_list).unwrap_or_default();
-            let limits = resources.limits.as_ref().map(Self::from_list).unwrap_or_default();
-            sum.zip(
-                requests.zip(limits, |request, limit| if request == 0 { limit } else { request }),
-                u64::saturating_add,
-            )
-        })
+            let limits = Self::limits_of(resources);
+            requests.zip(limits, |request, limit| if request == 0 { limit } else { request })
+        }))
     }
 
     /// The total of the limits that the pod and its containers set.
     #[must_use]
     pub fn total_limits(pod: &PodSpec) -> Self {
-        let lists = std::iter::once(&pod.resources)
-            .chain(pod.containers.iter().map(|container| &container.resources));
-        let limits = lists.flatten().flat_map(|resources| &resources.limits);
-        limits.fold(Self::default(), |sum, limits| sum.plus(Self::from_list(limits)))
+        Self::total(pod, Self::limits_of)
+    }
+
+    fn limits_of(resources: &Resources) -> Self {
+        resources.limits.as_ref().map(Self::from_list).unwrap_or_default()
+    }
+
+    /// The most that the pod needs at once. As in Kubernetes, an init container runs beside only
+    /// the sidecars that precede it.
+    fn total(pod: &PodSpec, read: fn(&Resources) -> Self) -> Self {
+        let amounts = |resources: Option<&Resources>| resources.map(read).unwrap_or_default();
+        let mut running = amounts(pod.resources.as_ref());
+        let mut peak = Self::default();
+        for container in pod.init_containers.iter().filter(|_| pod.counts_init_containers) {
+            let Self { cpu_millis, memory, .. } = amounts(container.resources.as_ref());
+            let with_container = running.plus(Self { cpu_millis, memory, ..Self::default() });
+            peak = peak.zip(with_container, u64::max);
+            if resize::is_sidecar(container) {
+                running = with_container;
+            }
+        }
+        let main = pod.containers.iter().map(|container| amounts(container.resources.as_ref()));
+        main.fold(running, Self::plus).zip(peak, u64::max)
     }
 
     /// The saturating sum.
@@ -279,7 +294,7 @@ fn allocatable(node: &Node) -> Option<&ResourceList> {
 }
 
 /// The unreserved resources of the node.
-pub(super) fn free(node: &Node, used: &NodeUsage) -> ResourceAmounts {
+pub(crate) fn free(node: &Node, used: &NodeUsage) -> ResourceAmounts {
     allocatable(node).map(ResourceAmounts::from_list).unwrap_or_default().minus(used.amounts)
 }
 

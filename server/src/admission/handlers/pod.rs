@@ -1,6 +1,7 @@
 //! The admission handlers of pods and their snapshots.
 
 use boss_proto::v1;
+use boss_raft::ApplyVersion;
 
 use super::{Handler, Request};
 use crate::admission::{Refusal, Report, validate::pod};
@@ -33,8 +34,10 @@ impl Handler for v1::Pod {
         } else {
             context.fill_runtime(key, old, self, &mut Report::default());
         }
+        mark_init_containers(context.view.apply_version(), old, self);
         context.fill_built_images(old, self, report);
         context.fill_image_keys(key, old, self, report);
+        crate::admission::queue::prepare(old, self, report);
         context.fill_lifetime(old, self, report);
         if let Some(old) = old {
             keep_server_fields(old, self);
@@ -48,6 +51,9 @@ impl Handler for v1::Pod {
         pod::check(request.old(), self, report);
         request.context.check_hibernation(request.stored, self, report);
         if let (Some(stored), Some(old)) = (request.stored, request.old()) {
+            if request.context.is_resize() {
+                return request.context.check_resize(stored, self, report);
+            }
             pod::check_change(old, self, report);
             request.context.check_run_state(stored, self, report);
             request.context.check_network_change(stored, self, report);
@@ -74,6 +80,16 @@ impl Handler for v1::Pod {
         }
         Ok(())
     }
+}
+
+/// Sets `countsInitContainers`. An existing pod keeps its value, so that an upgrade does not push nodes
+/// or namespaces over their limits.
+fn mark_init_containers(version: ApplyVersion, old: Option<&v1::Pod>, pod: &mut v1::Pod) {
+    let Some(spec) = &mut pod.spec else { return };
+    spec.counts_init_containers = match old.and_then(|old| old.spec.as_ref()) {
+        Some(old) if !old.init_containers.is_empty() => old.counts_init_containers,
+        _ => version >= ApplyVersion::WITH_QUEUES && !spec.init_containers.is_empty(),
+    };
 }
 
 /// Keeps the fields that admission and binding have set, which manifests omit.

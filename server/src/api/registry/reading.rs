@@ -46,6 +46,7 @@ pub(super) async fn get(
     let subresource = match &*request.subresource {
         "" => "",
         "status" if key.kind.has_status() => "status",
+        "resize" if key.kind == Kind::Pod => "resize",
         "ephemeralcontainers" if key.kind == Kind::Pod => "ephemeralcontainers",
         "scale" if key.kind.has_scale() || key.kind.is_custom() => "scale",
         _ => {

@@ -135,15 +135,16 @@ fn repair(view: &View, mut object: Object) -> Option<Write> {
 /// Returns whether a user-facing role is exactly as an earlier build created it. Such a role was
 /// not customized, so it can be upgraded.
 fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
-    let current_rules_without = |names: &[&str]| {
+    let previous_rules_without = |names: &[&str]| {
         let mut rules = desired.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources
-                .retain(|resource| resource != STORAGE_SNAPSHOTS && !names.contains(&&**resource));
+            resources.retain(|resource| resource != RESIZE && !names.contains(&&**resource));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
     };
+    let current_rules_without =
+        |names: &[&str]| previous_rules_without(&[names, &[STORAGE_SNAPSHOTS]].concat());
     let rules_without =
         |names: &[&str]| current_rules_without(&[names, ADDED_FOR_SANDBOXES].concat());
     let older_rules_without = |names: &[&str]| rules_without(&[names, ADDED_FOR_TENANTS].concat());
@@ -171,6 +172,7 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
         rule.verbs = to_strings(&WRITE);
     }
     [
+        previous_rules_without(&[]),
         current_rules_without(&[]),
         current_rules_without(ADDED_WITH_EXTENSIONS),
         rules_without(&[]),
@@ -254,6 +256,8 @@ const SNAPSHOTS: &str = "podsnapshots";
 const STORAGE_SNAPSHOTS: &str = "storagesnapshots";
 const BUILDS: [&str; 3] = ["builds", "buildcacheentries", "imagetags"];
 const CLAIM: &str = "sandboxpools/claim";
+/// Added with apply version 16.
+const RESIZE: &str = "pods/resize";
 const REVOCATIONS: &str = "revocations";
 /// The resources with which users run workloads.
 const WORKLOADS: [&str; 18] = [
@@ -326,6 +330,7 @@ fn roles() -> [Object; 6] {
         rule(&WRITE, &[&WORKLOADS[..], &SCALE].concat()),
         rule(&["create"], &EXEC),
         rule(&["create"], &[CLAIM]),
+        rule(&["get", "update", "patch"], &[RESIZE]),
         rule(&WRITE, &BUILDS),
         rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS, STORAGE_SNAPSHOTS]),
     ];
