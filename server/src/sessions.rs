@@ -8,6 +8,7 @@ mod claims;
 mod confirm;
 mod exec_session;
 mod forward;
+mod image_indexes;
 mod images;
 mod inventory;
 pub mod liveness;
@@ -26,7 +27,7 @@ mod volumes;
 pub(crate) mod waking;
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -91,6 +92,8 @@ pub struct Sessions {
     table: SessionTable,
     tunnels: Tunnels,
     liveness: Mutex<Liveness>,
+    /// The measurements that the scheduler has not received yet.
+    memory_reports: Mutex<BTreeMap<NodeName, boss_proto::v1::NodeMemory>>,
     /// The number of registered nodes, as last counted by the relay.
     nodes: AtomicUsize,
     /// The cached list of silent nodes, with its expiry.
@@ -109,6 +112,7 @@ boss_proto::declare_send_sync!(Sessions {
     table,
     tunnels,
     liveness,
+    memory_reports,
     nodes,
     silent,
     node_returned_notify,
@@ -128,6 +132,7 @@ impl Sessions {
             table: SessionTable::default(),
             tunnels: Tunnels::default(),
             liveness: Mutex::default(),
+            memory_reports: Mutex::default(),
             nodes: AtomicUsize::new(0),
             silent: Mutex::default(),
             node_returned_notify: Notify::new(),

@@ -30,6 +30,7 @@ const SERVER_SOURCES: &[&str] = &[
     "lifetimes",
     "lost-pods",
     "membership",
+    "memory-pressure",
     "moves",
     "namespaces",
     "network-policies",

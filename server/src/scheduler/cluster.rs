@@ -30,8 +30,10 @@ use super::{
     affinity_index::AffinityIndex,
     claims::Claims,
     images::{Images, needed_by},
+    memory::MeasuredMemory,
     pulls::Pulls,
     rankings::Rankings,
+    shares::Shares,
 };
 
 /// The nodes and their resource usage.
@@ -46,8 +48,10 @@ pub struct Cluster {
     pods: HashMap<Key, AssignedPod>,
     images: Images,
     pulls: Pulls,
+    pub(super) memory: MeasuredMemory,
     pub(super) claims: Claims,
     pub(super) affinity: AffinityIndex,
+    pub(super) shares: Shares,
     /// Invalidated for a node whenever it or its usage changes.
     pub(super) rankings: Rankings,
     /// The next search starts after this node, so that searches that stop early spread over all
@@ -106,6 +110,13 @@ pub struct Candidate<'a> {
 
 static NO_USAGE: std::sync::LazyLock<NodeUsage> = std::sync::LazyLock::new(NodeUsage::default);
 
+impl<'a> Candidate<'a> {
+    /// Returns a node without pods.
+    pub(super) fn empty(node: &'a Node) -> Self {
+        Self { node, used: &NO_USAGE, starting: 0, addresses: 0 }
+    }
+}
+
 impl Cluster {
     /// Builds the model from a view of the registry.
     #[must_use]
@@ -126,6 +137,7 @@ impl Cluster {
             cluster.set_snapshot(&snapshot.key, Some(&**snapshot));
         }
         for namespace in view.list(Kind::Namespace, None) {
+            cluster.shares.set_namespace(&namespace.key.name, Some(namespace));
             cluster.affinity.set_namespace(&namespace.key.name, Some(namespace.clone()));
         }
         cluster
@@ -198,12 +210,13 @@ impl Cluster {
             self.rankings.clear();
         }
         self.rankings.invalidate(&name);
+        self.shares.replace_node(self.nodes.get(&name).map(|before| &**before), Some(&record));
         self.nodes.insert(name, record);
     }
 
     /// Removes a node. Its pods' usage is kept, because they are still bound to its name.
     pub fn remove_node(&mut self, name: &NodeName) {
-        self.nodes.remove(name);
+        self.shares.replace_node(self.nodes.remove(name).as_deref(), None);
         self.images.remove(name);
         self.rankings.clear();
     }
@@ -273,6 +286,7 @@ impl Cluster {
     pub fn assume(&mut self, pod: Arc<Record>, placement: &Placement) {
         self.release(&pod.key);
         self.reserve_pulls(&pod, &placement.node);
+        self.memory.count_start(&placement.node);
         let node = placement.node.clone();
         let provider = placement.provider.clone();
         let has_address = pod.pod_summary().is_some_and(|pod| pod.has_own_network);
@@ -322,6 +336,7 @@ impl Cluster {
         usage.starting += u32::from(assigned.starting);
         usage.addresses += u32::from(assigned.has_address);
         *self.priorities.entry(assigned.priority()).or_default() += 1;
+        self.shares.add(&assigned.record);
         self.affinity.add(&assigned.record, &assigned.node);
         self.pods.insert(assigned.record.key.clone(), assigned);
     }
@@ -354,6 +369,7 @@ impl Cluster {
                 self.priorities.remove(&assigned.priority());
             }
         }
+        self.shares.remove(&assigned.record);
         self.affinity.remove(&assigned.record, &assigned.node);
         Some(assigned)
     }
@@ -398,6 +414,11 @@ impl Cluster {
     /// Reserves resources on a node for a pod that waits for a preemption or a restore.
     pub(super) fn reserve(&mut self, pod: Arc<Record>, node: NodeName, provider: String) {
         self.reserved.insert(pod.key.clone(), Reservation { pod, node, provider });
+    }
+
+    /// Returns the pods that have a reservation.
+    pub(super) fn reserved_pods(&self) -> impl Iterator<Item = &Record> {
+        self.reserved.values().map(|reserved| &*reserved.pod)
     }
 
     /// Removes the pod's reservation and returns its node, if it had one.

@@ -10,7 +10,7 @@ use boss_proto::{
 };
 use boss_raft::state::feasible::{ResourceAmounts, class_for, term_matches, tolerates};
 
-use super::{cluster::Candidate, pulls};
+use super::{cluster::Candidate, memory::MemoryForecast, pulls};
 
 /// A node's score for a pod; the lowest wins. Ties are broken by node name, so that the decision
 /// is deterministic.
@@ -19,12 +19,14 @@ pub struct Score {
     /// The penalty for unmet preferences: untolerated PreferNoSchedule taints, and the weights of
     /// preferred affinity terms that do not hold. Users' preferences take precedence over speed.
     pub penalty: u32,
+    /// Whether measured use and recent starts leave no memory for another pod.
+    pub is_short_of_memory: bool,
     /// The node's rank by utilization and pod count, for the profiles that put those before speed.
     pub allocation_rank: (u64, u32),
     /// The expected time to ready in microseconds, rounded up to a power of two. A difference of a
     /// few per cent is noise and must not send every pod to one node.
     pub ready_in_us: u64,
-    /// The resulting utilization of the node's scarcest resource, in thousandths.
+    /// The resulting utilization of the node's scarcest resource, requested or measured, in thousandths.
     pub utilization: u64,
     /// The number of pods on the node.
     pub pod_count: u32,
@@ -40,9 +42,10 @@ impl Score {
         candidate: &Candidate<'_>,
         estimate: &ReadyEstimate,
         penalty: u32,
+        memory: MemoryForecast,
     ) -> Self {
         let ready_in_us = round_up(estimate.sum_us());
-        let utilization = utilization(pod, candidate);
+        let utilization = utilization(pod, candidate).max(memory.utilization);
         let pod_count = candidate.used.pods;
         let allocation_rank = match SchedulerProfile::of(pod) {
             SchedulerProfile::Default => (0, 0),
@@ -51,6 +54,7 @@ impl Score {
         };
         Self {
             allocation_rank,
+            is_short_of_memory: memory.is_short,
             penalty: self::penalty(pod, candidate.node).saturating_add(penalty),
             ready_in_us,
             utilization,

@@ -1,13 +1,17 @@
 //! Relays heartbeats to the leader and its confirmations back to the agents. One round covers all
 //! nodes that have reported since the last. Interacts with sessions only through the session table.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
 use boss_base::backoff::Backoff;
 use boss_proto::{
     ids::{NodeName, ServerId},
     peer::v1::{HeartbeatBatch, HeartbeatConfirmation, NodeHeartbeat},
-    v1::{HeartbeatAck, ToNode, to_node},
+    v1::{Heartbeat, HeartbeatAck, NodeMemory, ToNode, to_node},
 };
 use boss_raft::Leadership;
 use tokio::{
@@ -32,22 +36,22 @@ const BATCHES_MAX: usize = 1;
 /// A message from a session to the relay.
 #[derive(Debug)]
 pub(super) enum Signal {
-    Heartbeat { node: NodeName, session: u64, sequence: u64, running_sandboxes: u32 },
+    Heartbeat { node: NodeName, session: u64, heartbeat: Heartbeat },
     Ended { node: NodeName, session: u64 },
 }
 
 /// The newest heartbeat of each session since the last round.
 #[derive(Debug, Default)]
 struct Batch {
-    beats: HashMap<(NodeName, u64), (u64, u32)>,
+    beats: HashMap<(NodeName, u64), Heartbeat>,
     ended: Vec<(NodeName, u64)>,
 }
 
 impl Batch {
     fn add(&mut self, signal: Signal) {
         match signal {
-            Signal::Heartbeat { node, session, sequence, running_sandboxes } => {
-                self.beats.insert((node, session), (sequence, running_sandboxes));
+            Signal::Heartbeat { node, session, heartbeat } => {
+                self.beats.insert((node, session), heartbeat);
             }
             Signal::Ended { node, session } => {
                 self.beats.remove(&(node.clone(), session));
@@ -61,19 +65,20 @@ impl Batch {
     }
 
     fn to_message(&self, number: u64) -> HeartbeatBatch {
-        let beat = |(node, session): &(NodeName, u64), running: u32| NodeHeartbeat {
+        let beat = |(node, session): &(NodeName, u64), heartbeat: &Heartbeat| NodeHeartbeat {
             node_name: node.to_string(),
             session_id: *session,
-            running_sandboxes: running,
+            running_sandboxes: heartbeat.running_sandboxes,
+            memory: heartbeat.memory.clone(),
         };
         HeartbeatBatch {
             batch: number,
             heartbeats: self
                 .beats
                 .iter()
-                .map(|(session, (_, running))| beat(session, *running))
+                .map(|(session, heartbeat)| beat(session, heartbeat))
                 .collect(),
-            ended: self.ended.iter().map(|session| beat(session, 0)).collect(),
+            ended: self.ended.iter().map(|session| beat(session, &Heartbeat::default())).collect(),
         }
     }
 }
@@ -226,7 +231,7 @@ impl Relay {
 
     fn acknowledge(&self, batch: &Batch, lease: Duration, superseded: &[NodeHeartbeat]) {
         let heartbeat_interval_ms = millis(self.sessions.timing().interval);
-        for ((node, session), (sequence, _)) in &batch.beats {
+        for ((node, session), Heartbeat { sequence, .. }) in &batch.beats {
             let Some(entry) = self.sessions.table.get_by_id(node, *session) else { continue };
             if superseded
                 .iter()
@@ -266,6 +271,11 @@ async fn exchange(
 }
 
 impl Sessions {
+    /// Returns the memory that nodes have reported to this leader since the last call.
+    pub(crate) fn take_memory_reports(&self) -> BTreeMap<NodeName, NodeMemory> {
+        std::mem::take(&mut *self.memory_reports.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Records a batch in the leader's liveness state. Returns the heartbeats of superseded
     /// sessions.
     pub(super) fn record_heartbeats(
@@ -293,6 +303,9 @@ impl Sessions {
             liveness.session_ended(&node, holder);
         }
         drop(liveness);
+        let current = batch.heartbeats.iter().filter(|beat| !superseded.contains(*beat));
+        let reports = current.filter_map(|beat| Some((session_of(beat).0, beat.memory.clone()?)));
+        self.memory_reports.lock().unwrap_or_else(PoisonError::into_inner).extend(reports);
         if returned {
             self.node_returned_notify.notify_one();
         }

@@ -213,8 +213,7 @@ impl SessionTask {
         let signal = Signal::Heartbeat {
             node: self.node.clone(),
             session: self.session.id,
-            sequence: heartbeat.sequence,
-            running_sandboxes: heartbeat.running_sandboxes,
+            heartbeat: heartbeat.clone(),
         };
         if self.sessions.signals.try_send(signal).is_err() {
             tracing::warn!(node = %self.node, "heartbeat dropped: the relay is behind");

@@ -200,6 +200,7 @@ impl Leader {
             node_name: (*name).into(),
             session_id: 7,
             running_sandboxes: 0,
+            memory: None,
         };
         let batch = HeartbeatBatch {
             batch: self.batches_sent,

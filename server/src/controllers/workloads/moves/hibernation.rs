@@ -168,7 +168,7 @@ pub(super) fn report_upload_failure(pod: &Pod, problem: &str) -> Option<Step> {
         .then(|| Step::Update(Box::new(reported), Some(note)))
 }
 
-fn is_supported(view: &View, record: &Record) -> bool {
+pub(super) fn is_supported(view: &View, record: &Record) -> bool {
     let spec = record.pod().and_then(|pod| pod.spec.as_ref());
     spec.is_some_and(|spec| hibernation::obstacle(spec).is_none())
         && can_hibernate(view, record)
@@ -177,7 +177,7 @@ fn is_supported(view: &View, record: &Record) -> bool {
 
 /// Whether others connect to the pod's address. Their packets wake a suspended pod, but a hibernated
 /// one has no address.
-fn is_reached_by_address(view: &View, record: &Record) -> bool {
+pub(super) fn is_reached_by_address(view: &View, record: &Record) -> bool {
     let Some(summary) = record.pod_summary() else { return false };
     let containers =
         record.pod().into_iter().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
