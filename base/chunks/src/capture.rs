@@ -4,7 +4,7 @@ use std::{collections::HashMap, io};
 
 use crate::{
     BlobId, Error, Index, Key, Manifest, Source,
-    blob::{BLOB_BYTES, BlobWriter, compress},
+    blob::{BLOB_BYTES, BlobWriter},
     manifest::Pack,
     scan::{Sink, scan},
     tree::{self, Change, Entry, Extent, Location},
@@ -16,7 +16,7 @@ const SMALL_PACK_BYTES: u32 = 1 << 20;
 const SMALL_PACKS_MAX: usize = 32;
 
 /// Stores a blob.
-type Put<'a> = &'a mut dyn FnMut(BlobId, Vec<u8>) -> io::Result<()>;
+pub(crate) type Put<'a> = &'a mut dyn FnMut(BlobId, Vec<u8>) -> io::Result<()>;
 
 /// A snapshot that is being taken. It holds the files as the last scan found them.
 pub struct Capture {
@@ -37,17 +37,17 @@ pub struct Summary {
     pub new_bytes: u64,
 }
 
-struct Packs {
-    key: Key,
-    complete: Vec<Pack>,
-    open: Option<BlobWriter>,
-    chunks: HashMap<Vec<u8>, Location>,
-    new_bytes: u64,
+pub(crate) struct Packs {
+    pub(crate) key: Key,
+    pub(crate) complete: Vec<Pack>,
+    pub(crate) open: Option<BlobWriter>,
+    pub(crate) chunks: HashMap<Vec<u8>, Location>,
+    pub(crate) new_bytes: u64,
 }
 
-struct PackSink<'a, 'p> {
-    packs: &'a mut Packs,
-    put: Put<'p>,
+pub(crate) struct PackSink<'a, 'p> {
+    pub(crate) packs: &'a mut Packs,
+    pub(crate) put: Put<'p>,
 }
 
 impl Capture {
@@ -86,31 +86,42 @@ impl Capture {
     }
 
     /// Stores the last pack, the manifest and the index.
-    pub fn finish(self, put: Put<'_>) -> Result<Summary, Error> {
-        let Self { mut entries, mut packs } = self;
-        packs.flush(put)?;
+    pub fn finish(mut self, put: Put<'_>) -> Result<Summary, Error> {
+        self.packs.finish(self.entries, put)
+    }
+}
+
+impl Packs {
+    pub(crate) fn new(key: Key) -> Self {
+        Self { key, complete: Vec::new(), open: None, chunks: HashMap::new(), new_bytes: 0 }
+    }
+
+    pub(crate) fn finish(
+        &mut self,
+        mut entries: Vec<Entry>,
+        put: Put<'_>,
+    ) -> Result<Summary, Error> {
+        self.flush(put)?;
         let mut used = Vec::new();
         let mut positions = HashMap::new();
         for extent in entries.iter_mut().flat_map(|entry| &mut entry.extents) {
-            let location = packs.chunks.get(&extent.id);
+            let location = self.chunks.get(&extent.id);
             let location = *location.ok_or(Error::Invalid("the source was not scanned"))?;
             let pack = *positions.entry(location.pack).or_insert_with(|| {
-                used.push(packs.complete[location.pack as usize].clone());
+                used.push(self.complete[location.pack as usize].clone());
                 used.len() as u32 - 1
             });
             extent.location = Some(Location { pack, ..location });
         }
         let bytes = tree::data_bytes(&entries);
         let ids = used.iter().map(|pack| BlobId::from_bytes(&pack.id)).collect::<Result<_, _>>()?;
-        let key = packs.key.clone();
-        let parts = Manifest { entries, packs: used }.store(&key, |blob| packs.put(blob, put))?;
+        let key = self.key.clone();
+        let parts = Manifest { entries, packs: used }.store(&key, |blob| self.put(blob, put))?;
         let index = Index { manifest: parts, packs: ids };
-        let digest = packs.put(index.encode(), put)?;
-        Ok(Summary { digest, index, bytes, new_bytes: packs.new_bytes })
+        let digest = self.put(index.encode(), put)?;
+        Ok(Summary { digest, index, bytes, new_bytes: self.new_bytes })
     }
-}
 
-impl Packs {
     fn flush(&mut self, put: Put<'_>) -> Result<(), Error> {
         let Some(pack) = self.open.take() else { return Ok(()) };
         let len = pack.bytes.len() as u32;
@@ -145,7 +156,7 @@ impl Sink for PackSink<'_, '_> {
             Some(open) => open,
             none => none.insert(BlobWriter::new(&packs.key)?),
         };
-        let (offset, len) = open.append(&extent.id, &compress(data));
+        let (offset, len) = open.append(&extent.id, &packs.key.compress(data));
         let location = Location { pack: packs.complete.len() as u32, offset, len };
         packs.chunks.insert(extent.id.clone(), location);
         if open.bytes.len() >= BLOB_BYTES { packs.flush(self.put) } else { Ok(()) }

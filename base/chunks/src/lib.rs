@@ -3,12 +3,16 @@
 //! A scan reads the files that differ from an earlier scan. [`Capture`] stores their chunks in
 //! encrypted blobs, which [`restore()`] reads. [`send`] streams them to a [`Receiver`] instead. No
 //! symbolic link is ever followed, neither in a tree that changes meanwhile nor in a manifest.
+//!
+//! An [`Indexer`] stores the layers of images in the same format, and a [`ReadPlan`] reads single chunks.
 
 mod apply;
 mod blob;
 mod capture;
 mod changes;
+mod indexer;
 mod manifest;
+mod ranges;
 mod restore;
 mod scan;
 mod seed;
@@ -23,10 +27,13 @@ pub use self::{
     blob::{BLOB_BYTES_MAX, BlobId, Key},
     capture::{Capture, Summary},
     changes::{Receiver, Sent, send},
+    indexer::{BlobSet, Indexer, LAYER_ROOT, PREFETCH_LABEL},
     manifest::{Index, Manifest},
+    ranges::{Locations, ReadPlan},
     restore::restore,
     scan::Source,
     seed::SEED_ROOT,
+    tree::{Entry, Extent, Xattr},
 };
 
 /// Called before about this many bytes are written to a disk. An error ends the writing.

@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::{
     BlobId, Error, Key,
-    blob::{BLOB_BYTES, BlobWriter, SALT_BYTES, compress, decompress},
+    blob::BLOB_BYTES,
     tree::{Entry, TREE_BYTES_MAX},
 };
 
@@ -57,6 +57,9 @@ impl Index {
     pub fn decode(blob: &[u8]) -> Result<Self, Error> {
         let stored = StoredIndex::decode(blob).ok().filter(|index| index.version == VERSION);
         let stored = stored.ok_or(Error::Invalid("its format is unknown: upgrade the agent"))?;
+        if stored.manifest.len() > TREE_BYTES_MAX / BLOB_BYTES {
+            return Err(Error::Invalid("it is too long"));
+        }
         let ids = |ids: &[Vec<u8>]| -> Result<Vec<_>, Error> {
             ids.iter().map(|id| BlobId::from_bytes(id)).collect()
         };
@@ -83,14 +86,21 @@ impl Index {
 impl Manifest {
     /// Reads the manifest of the snapshot `digest` from a directory of blobs.
     pub fn load(blobs: &Path, key: &Key, digest: BlobId) -> Result<Self, Error> {
+        let parts = Index::load(blobs, digest)?.manifest.into_iter();
+        Self::open(key, parts.map(|id| read_blob(blobs, id)).collect::<Result<_, _>>()?)
+    }
+
+    /// The files. A directory precedes its contents.
+    #[must_use]
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// Decrypts a manifest from the blobs that its index lists.
+    pub fn open(key: &Key, parts: Vec<Vec<u8>>) -> Result<Self, Error> {
         let mut encoded = Vec::new();
-        for id in Index::load(blobs, digest)?.manifest {
-            let mut blob = read_blob(blobs, id)?;
-            let part = blob.split_at_mut_checked(SALT_BYTES).and_then(|(salt, record)| {
-                let plain = key.cipher(salt).open(SALT_BYTES as u32, MANIFEST_LABEL, record)?;
-                let (len, stored) = plain.split_first_chunk()?;
-                decompress(stored, u32::from_le_bytes(*len) as usize)
-            });
+        for blob in parts {
+            let part = key.open(MANIFEST_LABEL, blob);
             encoded.extend_from_slice(&part.ok_or(Error::Invalid("it has another key"))?);
             if encoded.len() > TREE_BYTES_MAX {
                 return Err(Error::Invalid("it is too long"));
@@ -116,12 +126,7 @@ impl Manifest {
         key: &Key,
         mut put: impl FnMut(Vec<u8>) -> Result<BlobId, Error>,
     ) -> Result<Vec<BlobId>, Error> {
-        let store = |part: &[u8]| {
-            let mut blob = BlobWriter::new(key)?;
-            let len = (part.len() as u32).to_le_bytes();
-            blob.append(MANIFEST_LABEL, &[&len[..], &compress(part)].concat());
-            put(blob.bytes)
-        };
+        let store = |part: &[u8]| put(key.seal(MANIFEST_LABEL, part)?);
         self.to_bytes().chunks(BLOB_BYTES).map(store).collect()
     }
 }

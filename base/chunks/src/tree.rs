@@ -11,37 +11,43 @@ pub(crate) const CHUNK_BYTES_MAX: usize = 4 << 20;
 
 /// A file of any type. A directory precedes its contents.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// The name of the root, and the names below it, joined by slashes.
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) path: Vec<u8>,
+    pub path: Vec<u8>,
     /// The type and the permissions.
     #[prost(uint32, tag = "2")]
-    pub(crate) mode: u32,
+    pub mode: u32,
+    /// The owner.
     #[prost(uint32, tag = "3")]
-    pub(crate) uid: u32,
+    pub uid: u32,
+    /// The group.
     #[prost(uint32, tag = "4")]
-    pub(crate) gid: u32,
+    pub gid: u32,
+    /// The modification time, in seconds since the Unix epoch.
     #[prost(int64, tag = "5")]
-    pub(crate) mtime_seconds: i64,
+    pub mtime_seconds: i64,
+    /// The fraction of that second.
     #[prost(uint32, tag = "6")]
-    pub(crate) mtime_nanos: u32,
+    pub mtime_nanos: u32,
     /// The length of a regular file.
     #[prost(uint64, tag = "7")]
-    pub(crate) size: u64,
+    pub size: u64,
+    /// The number of a device.
     #[prost(uint64, tag = "8")]
-    pub(crate) device: u64,
+    pub device: u64,
     /// The target of a symbolic link.
     #[prost(bytes = "vec", tag = "9")]
-    pub(crate) target: Vec<u8>,
+    pub target: Vec<u8>,
     /// The path of an earlier entry with the same inode. If it is set, only `path` is set too.
     #[prost(bytes = "vec", tag = "10")]
-    pub(crate) hard_link: Vec<u8>,
+    pub hard_link: Vec<u8>,
+    /// The extended attributes.
     #[prost(message, repeated, tag = "11")]
-    pub(crate) xattrs: Vec<Xattr>,
+    pub xattrs: Vec<Xattr>,
     /// The data of a regular file, by offset. The rest of the file is holes.
     #[prost(message, repeated, tag = "12")]
-    pub(crate) extents: Vec<Extent>,
+    pub extents: Vec<Extent>,
     /// Set only if every later change of the file is certain to change it.
     #[prost(message, optional, tag = "13")]
     pub(crate) stamp: Option<Stamp>,
@@ -49,23 +55,27 @@ pub(crate) struct Entry {
 
 /// An extended attribute.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Xattr {
+pub struct Xattr {
+    /// The name, with its namespace.
     #[prost(bytes = "vec", tag = "1")]
-    pub(crate) name: Vec<u8>,
+    pub name: Vec<u8>,
+    /// The value.
     #[prost(bytes = "vec", tag = "2")]
-    pub(crate) value: Vec<u8>,
+    pub value: Vec<u8>,
 }
 
 /// A chunk at its place in a file.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Extent {
+pub struct Extent {
+    /// The position in the file.
     #[prost(uint64, tag = "1")]
-    pub(crate) offset: u64,
+    pub offset: u64,
+    /// The uncompressed length.
     #[prost(uint32, tag = "2")]
-    pub(crate) len: u32,
+    pub len: u32,
     /// The keyed hash of the data.
     #[prost(bytes = "vec", tag = "3")]
-    pub(crate) id: Vec<u8>,
+    pub id: Vec<u8>,
     /// Set in the manifest of a stored snapshot.
     #[prost(message, optional, tag = "4")]
     pub(crate) location: Option<Location>,
@@ -106,6 +116,17 @@ pub(crate) enum Change {
 }
 
 impl Entry {
+    /// Identifies the content of a regular file.
+    #[must_use]
+    pub fn content_id(&self) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.size.to_le_bytes());
+        for extent in &self.extents {
+            hasher.update(&extent.offset.to_le_bytes()).update(&extent.id);
+        }
+        hasher.finalize().into()
+    }
+
     pub(crate) fn file_type(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }
