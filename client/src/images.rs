@@ -15,6 +15,9 @@ use tonic::Streaming;
 
 use crate::{Client, Deadlines, Error, error::Detail};
 
+/// The timeout for preparing one image, which includes its download.
+const PREPARE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3600);
+
 /// An image pull in progress. Dropping it cancels the pull.
 pub struct Pull(Streaming<v1::PullImageResponse>);
 
@@ -43,6 +46,18 @@ impl Client {
     pub async fn pull_image(&self, request: v1::PullImageRequest) -> Result<Pull, Error> {
         let send = |channel, request| async move { ImagesClient::new(channel).pull(request).await };
         Ok(Pull(self.open_stream(request, send).await?))
+    }
+
+    /// Indexes an image for the cluster, so that nodes can start it before they have its content.
+    pub async fn prepare_image(
+        &self,
+        request: v1::PrepareImageRequest,
+    ) -> Result<v1::PreparedImage, Error> {
+        let send =
+            |channel, request| async move { ImagesClient::new(channel).prepare(request).await };
+        let deadlines =
+            Deadlines { attempt: PREPARE_TIMEOUT, overall: PREPARE_TIMEOUT, ..self.deadlines() };
+        self.with_deadlines(deadlines).unary(request, send).await
     }
 
     /// Removes an image of a node, or one of its names.

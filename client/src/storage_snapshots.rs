@@ -75,6 +75,26 @@ impl Client {
         self.unary(name, send).await
     }
 
+    /// Reads or changes the index of an image. For agents.
+    #[doc(hidden)]
+    pub async fn image_index(
+        &self,
+        request: v1::ImageIndexRequest,
+    ) -> Result<v1::ResolvedImageIndex, Error> {
+        let send =
+            |channel, request| async move { StorageBlobsClient::new(channel).index(request).await };
+        self.unary(request, send).await
+    }
+
+    /// Returns which of these ImageIndexes the node no longer needs to store. For agents.
+    #[doc(hidden)]
+    pub async fn review_image_indexes(&self, names: Vec<String>) -> Result<Vec<String>, Error> {
+        let send = |channel, request| async move {
+            StorageBlobsClient::new(channel).review_indexes(request).await
+        };
+        Ok(self.unary(v1::SnapshotUids { uids: names }, send).await?.deleted)
+    }
+
     /// Returns which of these snapshots the node no longer needs. For agents.
     #[doc(hidden)]
     pub async fn review_storage_snapshots(

@@ -12,9 +12,11 @@ mod error;
 mod guarded;
 mod import;
 mod index;
+mod indexed;
 mod inventory;
 mod layers;
 mod layout;
+mod lazy;
 mod oci_config;
 mod orphans;
 mod pinned;
@@ -64,7 +66,9 @@ pub use self::{
 pub(crate) use self::{
     capture::Origin,
     digest::compute as snapshot_digest,
+    indexed::{ClusterDeps, Originals},
     inventory::REVIEW_UIDS_MAX,
+    lazy::ReadFailure,
     transfer::{Incoming, Peers, check_architecture, host_architecture},
 };
 use self::{
@@ -116,10 +120,16 @@ pub struct Options {
     pub unpacked_bytes_max: u64,
     /// The total size of pulled images above which unused ones are removed.
     pub cache_bytes_max: Option<u64>,
+    /// Whether indexed images are loaded on demand.
+    pub lazy: bool,
     /// The disk usage thresholds for garbage collection.
     pub watermarks: Watermarks,
     /// The settings for connecting to registries.
     pub registries: Registries,
+    /// The unpacked size from which an image is indexed at its first use.
+    pub index_bytes_min: u64,
+    /// The port on which other nodes fetch image content; 0 for any, and `None` for no listener.
+    pub peer_port: Option<u16>,
 }
 
 impl Default for Options {
@@ -128,8 +138,12 @@ impl Default for Options {
             // A larger layer is more likely a decompression bomb than a real image.
             unpacked_bytes_max: 64 * 1024 * 1024 * 1024,
             cache_bytes_max: None,
+            lazy: true,
             watermarks: Watermarks::default(),
             registries: Registries::default(),
+            // A smaller image is pulled about as fast as its index.
+            index_bytes_min: 64 << 20,
+            peer_port: Some(0),
         }
     }
 }
@@ -157,17 +171,21 @@ struct Store {
     settings: Settings,
     uses: Uses,
     layers: Layers,
+    lazy: lazy::Lazy,
     index: Mutex<Index>,
     /// Limits concurrent unpacking. It is bound by CPU and disk, so more would not be faster.
     unpacking: Semaphore,
     clients: Clients,
     downloads: Mutex<Downloads>,
+    /// The layers of private images whose pull has not finished, each with its repository.
+    private_layers: Mutex<std::collections::BTreeSet<(Digest, String)>>,
     /// One lock for each image and blob that is being transferred from another node.
     transfers: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     changed: watch::Sender<()>,
     collected: broadcast::Sender<Removed>,
     /// Asks the servers what is still needed. Set once all adopted sandboxes hold their images.
     client: OnceLock<boss_client::Client>,
+    cluster: OnceLock<Arc<indexed::Cluster>>,
     /// The size of the cache mounts, by namespace.
     cache_mounts: Mutex<BTreeMap<String, u64>>,
     /// The number of the servers' build requests in progress, and when the last one ended.
@@ -178,6 +196,9 @@ struct Store {
 #[derive(Debug)]
 pub struct ImageGuard {
     image: Image,
+    lazy_layers: Vec<Digest>,
+    /// Keeps all content of the lazy layers in the cache.
+    pinned: Option<UseGuard>,
     _used: UseGuard,
 }
 
@@ -211,15 +232,18 @@ impl Images {
         Ok(Self(Arc::new(Store {
             settings,
             uses,
+            lazy: lazy::Lazy::new(&layers.lazy),
             layers,
             index: Mutex::new(index),
             unpacking,
             clients,
             downloads: Mutex::default(),
+            private_layers: Mutex::default(),
             transfers: Mutex::default(),
             changed: watch::Sender::default(),
             collected: broadcast::Sender::new(UNREPORTED_REMOVALS_MAX),
             client: OnceLock::new(),
+            cluster: OnceLock::new(),
             cache_mounts: Mutex::default(),
             build_calls: Mutex::default(),
         })))
@@ -280,7 +304,19 @@ impl Images {
         let record = index.get(digest)?;
         // Taken under the index lock, so that no removal can intervene.
         let used = self.0.uses.acquire(record.layers.iter().chain([digest]).cloned());
-        Some(ImageGuard { image: self.image(record), _used: used })
+        let is_lazy = |layer: &&Digest| self.layers().lazy.get(layer).is_some();
+        let lazy_layers: Vec<Digest> = record.layers.iter().filter(is_lazy).cloned().collect();
+        let image = if lazy_layers.is_empty() {
+            self.image(record)
+        } else {
+            let record = record.clone();
+            drop(index);
+            let warn = |error: &Error| {
+                tracing::warn!(image = %digest, %error, "cannot mount an image; it will be pulled again");
+            };
+            self.mount_image(&record).inspect_err(warn).ok()?
+        };
+        Some(ImageGuard { image, lazy_layers, pinned: None, _used: used })
     }
 
     /// Unpacks a layer unless it exists. `compressed_digest` is the digest of the compressed layer, and `open`
@@ -343,6 +379,9 @@ impl Images {
 
     /// Records an image whose layers are all present, then syncs them in the background.
     async fn put(&self, record: Record) -> Result<Image, Error> {
+        if record.is_imported() {
+            Box::pin(self.unpack_lazy_layers(&record.layers)).await?;
+        }
         let store = self.clone();
         let put = move || {
             let mut index = store.index();

@@ -57,6 +57,8 @@ const SECRET_MESSAGES: &[&str] = &[
     "boss.v1.StartBuildRequest",
     "boss.v1.BaseImageCall",
     "boss.v1.StorageKey",
+    "boss.v1.PeerGrant",
+    "boss.v1.PrepareImageRequest",
     "boss.peer.v1.Credential",
     "boss.peer.v1.ForwardedOutcome",
     "boss.peer.v1.ForwardedWrite",

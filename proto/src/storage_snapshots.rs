@@ -4,9 +4,11 @@
 use crate::{
     intent::words,
     lifetime,
-    v1::{StorageSnapshot, StorageSource},
+    v1::{PodSpec, StorageSnapshot, StorageSource},
 };
 
+/// The prefix of the reference with which an image volume mounts a snapshot.
+pub const IMAGE_PREFIX: &str = "storagesnapshot.boss.dev/";
 /// The path of tunnel streams that carry a `StorageCall`.
 pub const TUNNEL_PATH: &str = "/storage";
 /// The limit for an encoded `StorageCall` or `StorageAnswer`. It fits the largest blob.
@@ -69,6 +71,12 @@ impl Location {
 #[must_use]
 pub fn target_node(snapshot: &StorageSnapshot) -> Option<&str> {
     snapshot.spec.as_ref().map(|spec| spec.target_node.as_str()).filter(|node| !node.is_empty())
+}
+
+/// The snapshots that a pod mounts as image volumes.
+pub fn mounted_by(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    let sources = spec.volumes.iter().filter_map(|volume| volume.image.as_ref());
+    sources.filter_map(|source| source.reference.strip_prefix(IMAGE_PREFIX))
 }
 
 /// The claim or pod that the snapshot is taken of.

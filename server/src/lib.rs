@@ -10,6 +10,7 @@ pub mod config;
 pub mod app;
 pub mod error;
 pub mod http;
+mod image_indexes;
 pub mod ingress;
 pub mod listeners;
 pub mod proxy;

@@ -14,6 +14,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     references, snapshots,
+    storage_snapshots::mounted_by,
     v1::{self, Pod},
 };
 use boss_raft::state::{Record, View};
@@ -128,6 +129,10 @@ fn of(user: &Record) -> Vec<Use> {
                 if is_unresolved { Identity::Any } else { Identity::CreatedBy(resolved_ms) };
             add(Kind::PodSnapshot, name, identity, lacks_image);
         }
+        // The node has only those files of a mounted snapshot that were read.
+        for name in pod.spec.iter().flat_map(mounted_by) {
+            add(Kind::StorageSnapshot, name, Identity::Any, !summary.phase.is_terminal());
+        }
         if let Some(name) = origin.filter(|_| !has_own_copy(pod)) {
             add(Kind::StorageSnapshot, name, Identity::CreatedBy(created_ms(user)), true);
         }
@@ -148,6 +153,9 @@ fn of(user: &Record) -> Vec<Use> {
     } else if v1::Job::from_object(&user.object)
         .is_none_or(|job| finished_condition(job.status.as_ref()).is_none())
     {
+        for name in references::spec_of(&user.object).into_iter().flat_map(mounted_by) {
+            add(Kind::StorageSnapshot, name, Identity::Any, false);
+        }
         for name in references::spec_of(&user.object).into_iter().flat_map(snapshots::used_by) {
             add(Kind::PodSnapshot, name, Identity::Any, false);
         }

@@ -100,7 +100,13 @@ impl Bucket {
     /// Returns the snapshot data of a namespace.
     #[must_use]
     pub fn namespace(&self, name: &str) -> Repository {
-        Repository::new(self.clone(), name)
+        Repository::new(self.clone(), &format!("namespaces/{name}"))
+    }
+
+    /// Returns the content of indexed images.
+    #[must_use]
+    pub fn images(&self) -> Repository {
+        Repository::new(self.clone(), "images")
     }
 
     /// Lists the namespaces that have data, including deleted ones.

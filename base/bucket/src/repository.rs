@@ -18,11 +18,11 @@ pub struct Repository {
 }
 
 impl Repository {
-    pub(crate) fn new(bucket: Bucket, namespace: &str) -> Self {
+    pub(crate) fn new(bucket: Bucket, directory: &str) -> Self {
         Self {
             bucket,
-            objects: format!("namespaces/{namespace}/objects"),
-            references: format!("namespaces/{namespace}/references"),
+            objects: format!("{directory}/objects"),
+            references: format!("{directory}/references"),
         }
     }
 

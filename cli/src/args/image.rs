@@ -14,6 +14,8 @@ pub enum Image {
     Import(ImportImages),
     /// Pull an image on nodes
     Pull(PullImage),
+    /// Index images, so that sandboxes start from them on any node without a pull
+    Prepare(PrepareImages),
     /// Remove or untag images
     Rm(RemoveImages),
     /// Remove unused images: the untagged ones, or all
@@ -67,6 +69,20 @@ pub struct PullImage {
     /// The nodes to pull on.
     #[command(flatten)]
     pub selection: NodeSelection,
+}
+
+/// The arguments of `bossctl image prepare`.
+#[derive(Debug, Args)]
+pub struct PrepareImages {
+    /// Images in a registry, imported images, or built images of the namespace
+    #[arg(value_name = "IMAGE", required_unless_present = "filename")]
+    pub images: Vec<String>,
+    /// File with one image on each line, or `-` for standard input; may be repeated
+    #[arg(short, long, value_name = "FILE")]
+    pub filename: Vec<PathBuf>,
+    /// Nodes that divide the images among them, separated by commas [default: the first with room]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub node: Vec<String>,
 }
 
 /// The arguments of `bossctl image rm`.

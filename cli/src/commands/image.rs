@@ -3,6 +3,7 @@
 mod archive;
 mod built;
 mod login;
+mod prepare;
 
 use std::{
     collections::BTreeMap,
@@ -37,6 +38,7 @@ pub(super) async fn run(args: args::Image, session: &Session) -> Result<Exit, Fa
         args::Image::Ls(args) => list(&args, session).await,
         args::Image::Import(args) => import(&args, session).await,
         args::Image::Pull(args) => pull(&args, session).await,
+        args::Image::Prepare(args) => prepare::run(&args, session).await,
         args::Image::Rm(args) => remove(&args, session).await,
         args::Image::Prune(args) if args.build_cache => built::prune_cache(session).await,
         args::Image::Prune(args) => prune(&args, session).await,

@@ -20,8 +20,8 @@ use tonic::transport::Channel;
 
 use crate::{
     artifacts::{
-        Credentials, Digest, Error, ImageGuard, Images, Incoming, Peers, REVIEW_UIDS_MAX,
-        Reference, check_architecture,
+        Credentials, Digest, Error, ImageGuard, Images, Incoming, Originals, Peers,
+        REVIEW_UIDS_MAX, Reference, check_architecture,
     },
     network::Networks,
 };
@@ -112,7 +112,7 @@ impl Fetcher {
                 self.resolve(namespace, &copy_name(image)).await.map_err(|_| error)?;
             }
         }
-        self.images.fetch_snapshot(&source.resolved, source).await
+        self.load_or(source, Box::pin(self.images.fetch_snapshot(&source.resolved, source))).await
     }
 
     /// Fetches the image that a sandbox from another node has run on, without a registry.
@@ -140,13 +140,27 @@ impl Fetcher {
         name: &Reference,
         source: &RemoteImage,
     ) -> Result<ImageGuard, Error> {
-        self.images.fetch_imported(name, &source.resolved, source).await
+        self.load_or(source, Box::pin(self.images.fetch_imported(name, &source.resolved, source)))
+            .await
+    }
+
+    /// Loads the image from its index, or else fetches its layers and has it indexed.
+    async fn load_or(
+        &self,
+        RemoteImage { request, resolved, .. }: &RemoteImage,
+        fetch: BoxFuture<'_, Result<ImageGuard, Error>>,
+    ) -> Result<ImageGuard, Error> {
+        if let Some(guard) = Box::pin(self.images.load_resolved(request, resolved)).await {
+            return Ok(guard);
+        }
+        fetch.await.inspect(|guard| self.images.index_resolved(request, resolved, &guard.digest))
     }
 
     /// Fetches a snapshot, and returns once this node's copy would survive a power cut.
     async fn store(&self, request: &v1::ResolveImageRequest) -> Result<String, Error> {
         let source = self.resolve(&request.namespace, &request.image).await?;
-        let _held = self.images.fetch_snapshot(&source.resolved, &source).await?;
+        let held = self.images.fetch_snapshot(&source.resolved, &source).await?;
+        Box::pin(self.images.unpack_replica(&held)).await?;
         self.images.sync().await?;
         Ok(source.resolved.snapshot_uid)
     }
@@ -201,6 +215,32 @@ impl Fetcher {
                 return;
             }
         }
+    }
+}
+
+impl Originals for Fetcher {
+    fn credentials<'a>(
+        &'a self,
+        namespace: &'a str,
+        pod: &'a str,
+    ) -> BoxFuture<'a, Vec<Credentials>> {
+        Box::pin(async move {
+            match self.client.api::<v1::Pod>(namespace).get(pod).await {
+                Ok(pod) => super::engine::pull_secrets::read(&self.client, &pod).await.credentials,
+                Err(_) => Vec::new(),
+            }
+        })
+    }
+
+    fn copies<'a>(
+        &'a self,
+        namespace: &'a str,
+        image: &'a str,
+    ) -> BoxFuture<'a, Result<(v1::ResolvedImage, Box<dyn Peers + Send>), Error>> {
+        Box::pin(async move {
+            let source = self.resolve(namespace, image).await?;
+            Ok((source.resolved.clone(), Box::new(source) as Box<dyn Peers + Send>))
+        })
     }
 }
 

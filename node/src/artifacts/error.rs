@@ -107,6 +107,14 @@ pub enum Error {
         /// The failure, and what to check.
         problem: String,
     },
+    /// Nothing can deliver the content of an image that is loaded on demand.
+    #[error("no source has the content of the image {image}: {problem}")]
+    NoSource {
+        /// The image.
+        image: String,
+        /// Why the last source has failed.
+        problem: String,
+    },
     /// The sender of an archive disconnected early.
     #[error("the archive is truncated and was discarded; send it again")]
     Truncated,
@@ -174,6 +182,7 @@ impl Error {
             | Self::Malformed { .. }
             | Self::Registry { .. }
             | Self::Truncated
+            | Self::NoSource { .. }
             | Self::NotFound(_)
             | Self::InUse(_)
             | Self::Needed { .. }

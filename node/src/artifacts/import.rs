@@ -107,6 +107,7 @@ impl Images {
             source: Source::Import,
             verified: Default::default(),
             snapshot: None,
+            lazy: None,
         };
         self.put(record).await
     }

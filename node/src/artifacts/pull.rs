@@ -13,6 +13,8 @@ use super::{
     Credentials, Digest, Error, ImageGuard, Images, Login, Progress, Reference,
     documents::{Configuration, Descriptor, Document, Manifest},
     index::{Access, Record, Source},
+    indexed::{FirstUse, Subject},
+    lazy::lock,
     platform::Platform,
     progress::Layer,
     registry::{CHUNKS_MAX, ChunkReader, Repository},
@@ -21,6 +23,8 @@ use super::{
 
 /// The maximum nesting depth of indexes.
 const NESTING_MAX: usize = 4;
+/// About how much larger a layer is once it is unpacked.
+const COMPRESSION_RATIO: u64 = 3;
 
 /// The image pull policy, as in Kubernetes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,16 +47,16 @@ impl PullPolicy {
 }
 
 /// The layer downloads in flight, which other pulls can join. Each continues as long as a caller
-/// waits for it.
-pub(super) type Downloads = HashMap<Digest, (WeakShared<FetchFuture>, Layer)>;
+/// waits for it. The key includes the access to the image, so that a private download is not shared.
+pub(super) type Downloads = HashMap<(Digest, String), (WeakShared<FetchFuture>, Layer)>;
 type FetchFuture = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// The image that a name resolved to for this machine.
-struct Resolved {
-    digest: Digest,
+pub(super) struct Resolved {
+    pub(super) digest: Digest,
     names: Vec<String>,
-    manifest: Manifest,
-    configuration: Configuration,
+    pub(super) manifest: Manifest,
+    pub(super) configuration: Configuration,
 }
 
 impl Images {
@@ -85,7 +89,10 @@ impl Images {
         let present =
             present.filter(|image| keys.is_empty() || self.is_verified(&image.digest, name, keys));
         match (policy, present) {
-            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(guard)) => Ok(guard),
+            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(guard)) => {
+                self.index_present(name, &guard.digest);
+                Ok(guard)
+            }
             // The image of a digest never changes.
             (PullPolicy::Always, Some(guard)) if name.digest().is_some() => Ok(guard),
             (PullPolicy::Never, None) if !keys.is_empty() => Err(Error::Unsigned {
@@ -95,8 +102,9 @@ impl Images {
             (PullPolicy::Never, None) => Err(Error::NeverPulled(name.clone())),
             (PullPolicy::Always | PullPolicy::IfNotPresent, _) => {
                 let started_at = self.settings().clock.monotonic();
+                let pull = |repository| self.pull_from(repository, name, keys, progress);
                 // Boxed, so that callers whose image is present carry no large future.
-                let pulled = Box::pin(self.pull(name, &credentials, keys, progress)).await;
+                let pulled = Box::pin(self.try_registries(name, &credentials, pull)).await;
                 if matches!(pulled, Err(Error::DiskFull(_))) {
                     self.remove_unused_layers().await;
                 }
@@ -115,20 +123,19 @@ impl Images {
     }
 
     /// Tries the mirrors, then the registry itself, whose error is the one returned.
-    async fn pull(
+    pub(super) async fn try_registries<T, F: Future<Output = Result<T, Error>>>(
         &self,
         name: &Reference,
         credentials: &[Credentials],
-        keys: &[String],
-        progress: &Progress,
-    ) -> Result<ImageGuard, Error> {
+        attempt: impl Fn(Arc<Repository>) -> F,
+    ) -> Result<T, Error> {
         let registries = &self.options().registries;
         let mut last_error = None;
         for registry in registries.candidates(name) {
             for login in logins(name, &registry, credentials) {
                 let repository = self.clients().open(registries, &registry, name, login);
-                match self.pull_from(Arc::new(repository), name, keys, progress).await {
-                    Ok(guard) => return Ok(guard),
+                match attempt(Arc::new(repository)).await {
+                    Ok(result) => return Ok(result),
                     Err(error) => {
                         tracing::debug!(image = %name, registry, %error, "cannot fetch the image from this registry");
                         let is_login_error =
@@ -169,30 +176,77 @@ impl Images {
         let layers =
             resolved.configuration.diff_ids(&subject, resolved.manifest.layers.len())?.to_vec();
         let _used = self.uses().acquire(layers.iter().chain([&resolved.digest]).cloned());
-        let missing = layers.iter().zip(&resolved.manifest.layers);
-        let missing = missing.filter(|(layer, _)| self.layers().size_bytes(layer).is_none());
-        self.make_room(missing.map(|(_, packed)| packed.size).sum()).await?;
-        let fetched = layers
-            .iter()
-            .zip(&resolved.manifest.layers)
-            .filter_map(|(layer, packed)| self.fetch_layer(layer, packed, &repository, progress));
-        try_join_all(fetched).await?;
-        let (layers, _derived) = self.with_derived_layers(layers).await?;
-        let access = self.granted_access(&repository, &target).await;
-        let record = Record {
+        let packed = &resolved.manifest.layers;
+        let mut record = Record {
             names: resolved.names.into_iter().collect(),
             config: resolved.configuration.into_image_config(),
-            size_bytes: layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum(),
-            layers,
+            size_bytes: 0,
+            layers: layers.clone(),
             last_used_s: self.now_s(),
-            access,
+            access: self.granted_access(&repository, &target).await,
             source: Source::Registry,
             verified: signer.into_iter().map(|key| (name.to_string(), key)).collect(),
             snapshot: None,
+            lazy: None,
             digest: resolved.digest.clone(),
         };
-        self.put(record).await?;
+        let subject = Subject::Pulled {
+            name: name.at(resolved.digest.clone()).to_string(),
+            is_private: record.access != Access::Anybody,
+        };
+        let bytes = packed.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
+        let is_large = bytes >= self.options().index_bytes_min / COMPRESSION_RATIO;
+        let lease = match self.load_from_index(&subject, &record, is_large).await {
+            FirstUse::Loaded(guard) => return Ok(*guard),
+            FirstUse::Whole(lease) => lease,
+        };
+        let caller = self.access(repository.login_used());
+        let mut missing: Vec<_> = layers.iter().zip(packed).collect();
+        missing.retain(|(layer, _)| !self.may_reuse(layer, name, &caller));
+        self.make_room(missing.iter().map(|(_, packed)| packed.size).sum()).await?;
+        missing.retain(|(layer, _)| !self.may_reuse(layer, name, &caller));
+        let private = missing.iter().filter(|_| record.access != Access::Anybody);
+        let private: Vec<(Digest, String)> =
+            private.map(|(layer, _)| (Digest::clone(layer), repository_prefix(name))).collect();
+        lock(&self.0.private_layers).extend(private.iter().cloned());
+        let fetched = missing.iter().map(|(layer, packed)| {
+            self.fetch_layer(layer, packed, &repository, &record.access, progress)
+        });
+        try_join_all(fetched).await?;
+        let (stacked, _derived) = self.with_derived_layers(layers.clone()).await?;
+        record.size_bytes =
+            stacked.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum();
+        self.put(Record { layers: stacked, ..record }).await?;
+        lock(&self.0.private_layers).retain(|entry| !private.contains(entry));
+        if let Some(lease) = lease {
+            self.index_pulled(*lease, layers);
+        }
         self.hold(&resolved.digest).ok_or_else(|| Error::NotFound(name.to_string()))
+    }
+
+    /// Whether a pull may skip a layer. Anybody can write a digest into a manifest, so a layer that
+    /// only others' private images have must come from the caller's registry again.
+    fn may_reuse(&self, layer: &Digest, name: &Reference, caller: &Access) -> bool {
+        let repository = repository_prefix(name);
+        let is_pulled_by_other = lock(&self.0.private_layers)
+            .iter()
+            .any(|(other, owner)| other == layer && *owner != repository);
+        let is_accessible = |record: &Record| match &record.snapshot {
+            Some(snapshot) => {
+                let base = &snapshot.content.private_base;
+                base.is_empty() || base.starts_with(&repository)
+            }
+            None => {
+                record.access.includes(caller)
+                    || record.names.iter().any(|name| name.starts_with(&repository))
+            }
+        };
+        let index = self.index();
+        let images = || index.all().filter(|record| record.layers.contains(layer));
+        let is_allowed =
+            (images().next().is_none() && !is_pulled_by_other) || images().any(is_accessible);
+        drop(index);
+        is_allowed && self.layers().size_bytes(layer).is_some()
     }
 
     /// Records a new name or login for an image that is already present.
@@ -219,34 +273,33 @@ impl Images {
     }
 
     /// The access to record for the image that `repository` has resolved to `target`.
-    async fn granted_access(&self, repository: &Repository, target: &Digest) -> Access {
+    pub(super) async fn granted_access(&self, repository: &Repository, target: &Digest) -> Access {
         match repository.login_used() {
             Some(login) if !repository.is_public(target).await => self.access(Some(login)),
             _ => Access::Anybody,
         }
     }
 
-    /// Joins the download of this layer, or starts one. Returns `None` if the layer is present.
+    /// Joins the download of this layer, or starts one.
     fn fetch_layer(
         &self,
         layer: &Digest,
         packed: &Descriptor,
         repository: &Arc<Repository>,
+        access: &Access,
         progress: &Progress,
-    ) -> Option<Shared<FetchFuture>> {
-        if self.layers().size_bytes(layer).is_some() {
-            return None;
-        }
+    ) -> Shared<FetchFuture> {
+        let key = (layer.clone(), format!("{access:?}"));
         let mut downloads = self.downloads();
         downloads.retain(|_, (download, _)| download.upgrade().is_some());
         let running =
-            downloads.get(layer).and_then(|(download, counts)| Some((download.upgrade()?, counts)));
+            downloads.get(&key).and_then(|(download, counts)| Some((download.upgrade()?, counts)));
         // A failed download stays in the map until all its waiters have seen the result; do not
         // join it.
         if let Some((download, counts)) = running.filter(|(download, _)| download.peek().is_none())
         {
             progress.add(counts.clone());
-            return Some(download);
+            return download;
         }
         let counts = Layer::with_size(packed.size);
         progress.add(counts.clone());
@@ -254,9 +307,9 @@ impl Images {
             self.clone().fetch(layer.clone(), packed.clone(), repository.clone(), counts.clone());
         let download = (Box::pin(fetching) as FetchFuture).shared();
         if let Some(weak) = download.downgrade() {
-            downloads.insert(layer.clone(), (weak, counts));
+            downloads.insert(key, (weak, counts));
         }
-        Some(download)
+        download
     }
 
     /// Unpacks a layer while it arrives.
@@ -289,6 +342,11 @@ impl Images {
     }
 }
 
+/// The beginning of the names that have a digest in the same repository.
+fn repository_prefix(name: &Reference) -> String {
+    format!("{}/{}@", name.registry(), name.repository())
+}
+
 /// The distinct logins to try for this registry; a single `None` if there is none.
 fn logins(name: &Reference, registry: &str, credentials: &[Credentials]) -> Vec<Option<Login>> {
     let mut logins = Vec::new();
@@ -307,7 +365,7 @@ fn logins(name: &Reference, registry: &str, credentials: &[Credentials]) -> Vec<
 }
 
 /// Resolves a name's digest, often that of an index, to the one image for this machine.
-async fn resolve(
+pub(super) async fn resolve(
     repository: &Repository,
     name: &Reference,
     mut digest: Digest,

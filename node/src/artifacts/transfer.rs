@@ -176,6 +176,7 @@ impl Images {
             ) => Error::io("read a blob in", &self.settings().dir)(error),
             _ => damaged(),
         };
+        self.start_completion(&blob.name);
         let source = self.layers().read(&blob.name, blob.archive.is_file).map_err(read_error)?;
         let mut source = Hashing::new(source, digest);
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -192,13 +193,13 @@ impl Images {
         if source.finish(digest).map_err(read_error)? == *digest { Ok(()) } else { Err(damaged()) }
     }
 
-    fn find_imported(&self, name: &Reference) -> Result<(Record, ImageGuard), Error> {
+    pub(super) fn find_imported(&self, name: &Reference) -> Result<(Record, ImageGuard), Error> {
         let entry = self.find_any(name).filter(|(record, _)| record.is_imported());
         entry.ok_or_else(|| Error::NotFound(name.to_string()))
     }
 
     /// Returns the lock that lets pods waiting for the same image fetch it only once.
-    fn transfer_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn transfer_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.0.transfers.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = locks.get(digest).and_then(Weak::upgrade).unwrap_or_default();

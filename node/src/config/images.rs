@@ -13,6 +13,15 @@ pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems)
         section.number("unpacked_bytes_max", problems).unwrap_or(default.unpacked_bytes_max);
     let cache_mib = section.number("cache_mib", problems).filter(|mib| *mib > 0);
     let cache_bytes_max = cache_mib.map(|mib| mib.saturating_mul(1 << 20));
+    let index_min_mib = section.number("index_min_mib", problems);
+    let index_bytes_min =
+        index_min_mib.map_or(default.index_bytes_min, |mib| mib.saturating_mul(1 << 20));
+    let peer_port = u16::try_from(section.number("peer_port", problems).unwrap_or(0)).ok();
+    let peer_port =
+        peer_port.or_else(|| problems.none(section.path("peer_port"), "is above 65535"));
+    let serves_peers = section.flag("serve_peers", problems).unwrap_or(true);
+    let peer_port = peer_port.filter(|_| serves_peers);
+    let lazy = section.flag("lazy", problems).unwrap_or(default.lazy);
     let watermarks = read_watermarks(&mut section, problems);
     let credentials = section.text("credentials", problems).map(|text| base_dir.join(text));
     let mut registries = Registries { credentials, ..Registries::default() };
@@ -31,7 +40,15 @@ pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems)
         registries.by_name.insert(name, registry);
     }
     section.finish(problems);
-    Options { unpacked_bytes_max, cache_bytes_max, watermarks, registries }
+    Options {
+        unpacked_bytes_max,
+        cache_bytes_max,
+        lazy,
+        watermarks,
+        registries,
+        index_bytes_min,
+        peer_port,
+    }
 }
 
 fn read_watermarks(section: &mut Section, problems: &mut Problems) -> Watermarks {

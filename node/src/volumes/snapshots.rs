@@ -62,7 +62,7 @@ pub(crate) struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    pub(super) fn new(root: PathBuf, claim_staging: PathBuf, ledger: Ledger) -> Self {
+    pub(crate) fn new(root: PathBuf, claim_staging: PathBuf, ledger: Ledger) -> Self {
         Self { root, claim_staging, state_lock: Mutex::default(), ledger }
     }
 

@@ -11,6 +11,7 @@ use boss_proto::{
     object::Resource,
     references,
     snapshots::{self, Phase, REPLICAS_MAX},
+    storage_snapshots::mounted_by,
     v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec},
 };
 use boss_raft::{
@@ -31,6 +32,12 @@ impl AdmissionContext<'_> {
         old: Option<&Object>,
         object: &Object,
     ) -> Result<(), Refusal> {
+        if self.view.apply_version() < ApplyVersion::WITH_QUEUES
+            && newly_referenced(old, object).iter().any(|key| key.kind == Kind::StorageSnapshot)
+        {
+            let feature = "StorageSnapshots as image volumes".to_owned();
+            return Err(Refusal::NotYetSupported { feature });
+        }
         let has_snapshots = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
         if !has_snapshots && !newly_referenced(old, object).is_empty() {
             return Err(Refusal::NotYetSupported { feature: "snapshots as images".to_owned() });
@@ -193,7 +200,10 @@ impl AdmissionContext<'_> {
         let Some(Use { user, .. }) = uses.find(record).filter(|used| used.is_only_copy) else {
             return Ok(());
         };
-        let (problem, hint) = if user.kind == Kind::Pod {
+        let pod = self.view.get(user).and_then(|user| references::spec_of(&user.object));
+        let (problem, hint) = if pod.into_iter().flat_map(mounted_by).any(|name| name == key.name) {
+            (format!("pod {} mounts this snapshot", user.name), "delete the pod first")
+        } else if user.kind == Kind::Pod {
             (
                 format!("pod {} cannot wake without this snapshot", user.name),
                 "resume or delete the pod first",
@@ -262,11 +272,14 @@ pub(super) fn newly_referenced(old: Option<&Object>, object: &Object) -> Vec<Key
     };
     let key = |name: &str| Key::new(Kind::PodSnapshot, &*metadata.namespace, name);
     let mut used: Vec<Key> = snapshots::used_by(spec).map(key).collect();
+    let volume_key = |name: &str| Key::new(Kind::StorageSnapshot, &*metadata.namespace, name);
+    used.extend(mounted_by(spec).map(volume_key));
     let before = old.and_then(references::spec_of).filter(|_| !used.is_empty());
     if before.is_some_and(|before| {
         before.containers == spec.containers
             && before.init_containers == spec.init_containers
             && snapshots::used_by(before).eq(snapshots::used_by(spec))
+            && mounted_by(before).eq(mounted_by(spec))
     }) {
         used.clear();
     }

@@ -17,7 +17,10 @@ use boss_proto::{
         SignedLink, TakeSnapshotRequest, TakeSnapshotResponse, WakePodRequest, WakePodResponse,
         forward_server::Forward, forwarded_stream, forwarded_stream_writes::Body,
     },
-    v1::{ServerStatus, StreamFrame, WriteStreamResponse, stream_frame},
+    v1::{
+        ImageIndexSpec, ImageIndexUpdate, ServerStatus, StreamFrame, WriteStreamResponse,
+        stream_frame,
+    },
 };
 use boss_raft::Handle;
 use futures_util::{Stream, StreamExt};
@@ -162,6 +165,15 @@ impl Forward for ForwardService {
         let node = NodeName::from(request.into_inner().node_name);
         let server = self.0.sessions.locate(&node)?;
         Ok(Response::new(LocateResponse { server_id: server.unwrap_or_default().0 }))
+    }
+
+    async fn update_image_index(
+        &self,
+        request: Request<ImageIndexUpdate>,
+    ) -> Result<Response<ImageIndexSpec>, Status> {
+        calling_server(&request)?;
+        let update = self.0.sessions.update_image_index_as_leader(request.get_ref());
+        Ok(Response::new(Box::pin(update).await?))
     }
 
     async fn wake_pod(

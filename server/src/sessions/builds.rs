@@ -111,7 +111,7 @@ pub(crate) fn choose_node(
 
 /// Whether a running build of the namespace may need base images on this node. A build without a
 /// context can run on any node.
-pub(super) fn may_run_build(view: &View, node: &str, namespace: &str) -> bool {
+pub(crate) fn may_run_build(view: &View, node: &str, namespace: &str) -> bool {
     let records = view.list(Kind::Build, Some(namespace));
     records.filter_map(|record| v1::Build::from_object(&record.object)).any(|build| {
         let context = build.spec.as_ref().and_then(|spec| spec.context.as_ref());

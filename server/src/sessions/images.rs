@@ -150,6 +150,17 @@ impl Images for ImagesService {
         Ok(Response::new(progress.boxed()))
     }
 
+    async fn prepare(
+        &self,
+        request: Request<v1::PrepareImageRequest>,
+    ) -> Result<Response<v1::PreparedImage>, Status> {
+        let identity = Identity::from_request(&request).map_err(Error::from)?;
+        let image = request.get_ref().image.clone();
+        Subject::set(&request, |_| format!("image {image}"));
+        let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        Ok(Response::new(self.sessions.prepare_image(&identity, view, request.into_inner()).await?))
+    }
+
     async fn remove(
         &self,
         request: Request<v1::RemoveImageRequest>,

@@ -1,6 +1,7 @@
 //! Snapshot RPCs to agents through their tunnels, and the `boss.v1.PodSnapshots` service.
 
 mod blobs;
+mod prepare;
 
 use std::{sync::Arc, time::Duration};
 
@@ -71,6 +72,21 @@ impl Sessions {
         node: &str,
         call: Body,
     ) -> Result<(v1::SnapshotAnswer, Frames<PodConnection>), CallError> {
+        let (response, frames) = self.exchange(caller, node, call).await?;
+        if response.reason.is_empty() {
+            Ok((response, frames))
+        } else {
+            Err(CallError::Failed(response.message))
+        }
+    }
+
+    /// Like [`Self::snapshot_rpc`], but also returns a response that reports a failure.
+    async fn exchange(
+        self: &Arc<Self>,
+        caller: &str,
+        node: &str,
+        call: Body,
+    ) -> Result<(v1::SnapshotAnswer, Frames<PodConnection>), CallError> {
         let open = OpenPath {
             caller: caller.to_owned(),
             namespace: BUDGET.to_owned(),
@@ -92,11 +108,7 @@ impl Sessions {
         let response = response.map_err(|error| {
             CallError::Unreachable(format!("the connection to node {node} broke: {error}"))
         })?;
-        if response.reason.is_empty() {
-            Ok((response, frames))
-        } else {
-            Err(CallError::Failed(response.message))
-        }
+        Ok((response, frames))
     }
 }
 

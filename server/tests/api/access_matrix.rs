@@ -299,7 +299,9 @@ async fn every_method_enforces_its_entry_in_the_access_table() {
             let decision = probe(channel, &method, token).await;
             matrix.entry(method.clone()).or_default().push(decision.label());
             // No image is assigned to this node.
-            let needs_image = method.ends_with("Blobs/Resolve") || method.ends_with("Blobs/Read");
+            let needs_image = ["Resolve", "Read", "Index", "ReadRanges"]
+                .iter()
+                .any(|name| method.ends_with(&format!("Blobs/{name}")));
             let expected = match caller {
                 "node" if needs_image => &[Decision::Denied][..],
                 _ => expected_decisions(access, caller),

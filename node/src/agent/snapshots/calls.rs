@@ -5,6 +5,7 @@ use boss_base::tasks::{OnExit, Tasks};
 use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
 use boss_proto::{
     ids::Uid,
+    image_indexes::UNSUITABLE_NODE,
     intent::SandboxClass,
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, snapshot_call::Body},
@@ -63,6 +64,7 @@ pub(in crate::agent) async fn serve(
                 response.content = Some(images.describe(&name).await?);
             }
             Some(Body::Send(call)) => outgoing = Some(images.open_outgoing(&call).await?),
+            Some(Body::Prepare(call)) => response = Box::pin(prepare(call, images)).await,
             Some(Body::Push(call)) => response.digest = push(call, images).await?,
             None => {
                 return Err(CallError::Other(
@@ -189,6 +191,30 @@ async fn capture(
         start_time_variables,
     };
     Ok(capture.complete(origin).await?)
+}
+
+async fn prepare(call: v1::PrepareCall, images: &Images) -> v1::SnapshotAnswer {
+    let failed = |reason: &str, message| v1::SnapshotAnswer {
+        reason: reason.to_owned(),
+        message,
+        ..Default::default()
+    };
+    // Without root, the unpacked files do not have the image's owners.
+    if !rustix::process::geteuid().is_root() {
+        return failed(
+            UNSUITABLE_NODE,
+            "only an agent that runs as root indexes images".to_owned(),
+        );
+    }
+    match Box::pin(images.prepare(call)).await {
+        Ok(image) => v1::SnapshotAnswer { image: Some(image), ..Default::default() },
+        Err(
+            error @ (artifacts::Error::DiskFull(_)
+            | artifacts::Error::NotFound(_)
+            | artifacts::Error::NoSuchPlatform { .. }),
+        ) => failed(UNSUITABLE_NODE, error.to_string()),
+        Err(error) => failed(error.reason(), error.to_string()),
+    }
 }
 
 async fn push(call: v1::PushCall, images: &Images) -> Result<String, CallError> {

@@ -11,7 +11,7 @@ use boss_proto::{
 use tokio::{io::AsyncWriteExt, sync::mpsc};
 
 use super::{Error, StorageSnapshots};
-use crate::agent::sandbox_index::SandboxIndex;
+use crate::{agent::sandbox_index::SandboxIndex, artifacts::Images};
 
 /// The number of responses that wait for the tunnel. Each may hold a blob.
 const QUEUED_RESPONSES_MAX: usize = 2;
@@ -30,7 +30,12 @@ impl Output {
 
 impl StorageSnapshots {
     /// Serves one request. The work is cancelled when the server closes the stream.
-    pub(in crate::agent) async fn serve(&self, request: Incoming, index: &SandboxIndex) {
+    pub(in crate::agent) async fn serve(
+        &self,
+        request: Incoming,
+        index: &SandboxIndex,
+        images: &Images,
+    ) {
         let Ok(stream) = request.accept() else { return };
         let (reader, mut writer) = tokio::io::split(Socket::start(&self.tasks, stream, ()));
         let mut frames = Frames::new(reader, MESSAGE_BYTES_MAX);
@@ -39,7 +44,7 @@ impl StorageSnapshots {
         let (input_sender, input) = mpsc::channel(QUEUED_RESPONSES_MAX);
         let handling = async move {
             let output = Output(sender);
-            let result = Box::pin(self.handle(call, index, input, &output)).await;
+            let result = Box::pin(self.handle(call, index, images, input, &output)).await;
             let last = result.unwrap_or_else(|error| StorageAnswer {
                 reason: error.reason().to_owned(),
                 message: error.to_string(),
@@ -75,6 +80,7 @@ impl StorageSnapshots {
         &self,
         call: StorageCall,
         index: &SandboxIndex,
+        images: &Images,
         input: mpsc::Receiver<bytes::Bytes>,
         output: &Output,
     ) -> Result<StorageAnswer, Error> {
@@ -97,6 +103,10 @@ impl StorageSnapshots {
                 let blob =
                     self.run_blocking(move |store| Ok(store.read(&store.directory(&uid)?, id)?));
                 response.data = blob.await?.ok_or(boss_chunks::Error::Damaged(id))?.into();
+            }
+            Some(Body::ImageContent(call)) => {
+                let served = images.serve_content(call).await;
+                response = served.map_err(|error| Error::unavailable(error.to_string()))?;
             }
             Some(Body::List(_)) => response.uids = self.complete_snapshots().await?,
             Some(Body::Verify(list)) => {

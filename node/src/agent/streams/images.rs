@@ -94,7 +94,12 @@ async fn pull(
     let mut reported = ProgressSnapshot::default();
     loop {
         tokio::select! {
-            guard = &mut pulling => return Ok(pull_response(Pulled::Image(to_proto(&*guard?)))),
+            guard = &mut pulling => {
+                let guard = guard?;
+                // A pull is requested so that later pods need no other machine.
+                Box::pin(images.complete_image(&guard)).await?;
+                return Ok(pull_response(Pulled::Image(to_proto(&guard))));
+            }
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
         }
         let current = progress.snapshot();

@@ -98,7 +98,9 @@ pub(super) fn route(name: &str) -> Option<Route> {
         "storage" => Connection(|call, context| {
             Box::pin(async move {
                 match &context.claims {
-                    Some(claims) => claims.snapshots.serve(call, &context.index).await,
+                    Some(claims) => {
+                        claims.snapshots.serve(call, &context.index, &context.images).await
+                    }
                     None => call.refuse(&unknown_path()),
                 }
             })

@@ -100,7 +100,15 @@ impl Split {
 
 impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.source.read(buffer)?;
+        let mut count = self.source.read(buffer)?;
+        // The record must not depend on how the archive has arrived: a layer that is indexed again
+        // has to yield the same chunks.
+        while !self.split.is_in_file.get() && (1..buffer.len()).contains(&count) {
+            match self.source.read(&mut buffer[count..])? {
+                0 => break,
+                more => count += more,
+            }
+        }
         self.split.bytes.set(self.split.bytes.get() + count as u64);
         if count > 0 && !self.split.is_in_file.get() {
             self.split.add(LITERAL, count as u64, &buffer[..count])?;

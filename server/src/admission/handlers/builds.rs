@@ -56,6 +56,12 @@ impl Handler for v1::BuildCacheEntry {
     }
 }
 
+impl Handler for v1::ImageIndex {
+    fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        require_server(request, "the index of an image")
+    }
+}
+
 impl Handler for v1::ImageTag {
     fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
         record_author(self, request);

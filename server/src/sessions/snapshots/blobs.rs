@@ -3,6 +3,7 @@
 //! but nothing by digest alone. Stores nothing.
 
 mod copies;
+mod indexes;
 mod storage;
 
 use std::{collections::HashSet, sync::Arc};
@@ -10,6 +11,7 @@ use std::{collections::HashSet, sync::Arc};
 use boss_proto::{
     ids::NodeName,
     image::{COPY_PREFIX, Reference},
+    image_indexes::Origin,
     key::Key,
     kind::Kind,
     object::Resource,
@@ -197,7 +199,17 @@ fn resolve_image(
         .get(&key)
         .and_then(|record| v1::PodSnapshot::from_object(&record.object)?.spec.as_ref());
     let image_keys = spec.map(|spec| spec.image_keys.clone()).unwrap_or_default();
+    let indexed = v1::IndexedImage {
+        origin: Origin::PodSnapshot.to_string(),
+        name: name.to_owned(),
+        id: snapshot_uid.clone(),
+        namespace: namespace.to_owned(),
+        private: false,
+    };
+    // Most snapshots of pods are used once, so only built images are indexed without a request.
+    let is_built = spec.is_some_and(|spec| spec.pod_name.is_empty());
     Ok(v1::ResolvedImage {
+        is_indexable: is_built || view.get(&crate::image_indexes::key(&indexed)).is_some(),
         snapshot_uid,
         content,
         nodes,
@@ -221,7 +233,11 @@ fn has_pod(view: &View, node: &NodeName, namespace: &str, is_match: impl Fn(&str
 
 /// Returns the other Ready nodes that report an imported image of this name. If their digests
 /// differ, the first node's wins.
-fn nodes_with_imported_image(view: &View, requester: &NodeName, name: &Reference) -> Vec<String> {
+pub(super) fn nodes_with_imported_image(
+    view: &View,
+    requester: &NodeName,
+    name: &Reference,
+) -> Vec<String> {
     let full = name.digest().map_or_else(|| name.clone(), |digest| name.at(digest.clone()));
     let full = full.to_string();
     let others = view.list(Kind::Node, None).filter(|record| record.key.name != requester.as_str());

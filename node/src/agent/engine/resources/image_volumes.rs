@@ -9,7 +9,7 @@ use std::{
 };
 
 use boss_guest::root_dir::open_in_root;
-use boss_proto::{ids::Uid, intent::Reason, snapshots, v1};
+use boss_proto::{ids::Uid, intent::Reason, snapshots, storage_snapshots, v1};
 use boss_sandbox::{Spec, Workload, container::Container};
 use rustix::{
     fs::{Mode, OFlags, open},
@@ -98,6 +98,10 @@ impl PodResources {
     ) -> Result<ImageGuard, WaitReason> {
         if let Some(guard) = pinned_digest.as_ref().and_then(|digest| self.images.hold(digest)) {
             return Ok(guard);
+        }
+        if let Some(name) = request.image.strip_prefix(storage_snapshots::IMAGE_PREFIX) {
+            let fetched = Box::pin(self.images.volume_snapshot(&spec.namespace, name)).await;
+            return fetched.map_err(|error| pull_failure_reason(&error));
         }
         if snapshots::name_of(&request.image).is_some() {
             let fetched = Box::pin(self.snapshot(store, spec, request)).await;

@@ -78,6 +78,33 @@ impl BlobsService {
 #[tonic::async_trait]
 impl StorageBlobs for BlobsService {
     type ReadStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
+    type ReadRangesStream = Self::ReadStream;
+
+    async fn index(
+        &self,
+        request: Request<v1::ImageIndexRequest>,
+    ) -> Result<Response<v1::ResolvedImageIndex>, Status> {
+        let identity = Identity::from_request(&request).map_err(Error::from)?;
+        Ok(Response::new(Box::pin(self.image_index(&identity, request.into_inner())).await?))
+    }
+
+    async fn read_ranges(
+        &self,
+        request: Request<v1::ReadRangesRequest>,
+    ) -> Result<Response<Self::ReadRangesStream>, Status> {
+        let identity = Identity::from_request(&request).map_err(Error::from)?;
+        let data = Box::pin(self.relay_ranges(&identity, request.into_inner())).await?;
+        Ok(Response::new(split_blob(data)))
+    }
+
+    async fn review_indexes(
+        &self,
+        request: Request<v1::SnapshotUids>,
+    ) -> Result<Response<v1::SnapshotReview>, Status> {
+        let identity = Identity::from_request(&request).map_err(Error::from)?;
+        let (node, view) = self.calling_node(&identity).await?;
+        Ok(Response::new(super::indexes::review(&view, &node, request.into_inner().uids)))
+    }
 
     async fn resolve(
         &self,

@@ -1,0 +1,314 @@
+//! Reads the index and the content of one image. If no source has them any more, the node indexes the
+//! original again. Chunks keep their ids, so running sandboxes only wait.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+use boss_chunks::{BlobId, Index, Key, Locations, Manifest, PREFETCH_LABEL, ReadPlan};
+use boss_proto::{
+    image_indexes::RANGES_MAX,
+    quantity::Bytes,
+    v1::{self, image_index_request::Action},
+};
+use futures_util::future::try_join_all;
+use rand::seq::SliceRandom;
+use tokio::sync::OnceCell;
+
+use super::{IndexedLayer, Subject, failure, lock, request};
+use crate::artifacts::{Error, Images};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A node whose agent only restarts is back before its images are indexed again.
+const REINDEX_DELAY: Duration = Duration::from_secs(10);
+/// A read fails after this time without a source, unless a node is indexing the image.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit even then.
+const REINDEX_TIMEOUT: Duration = Duration::from_secs(900);
+/// The sources are looked up again after this time, since a restarted peer has a new token.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// The locations of an image's chunks are freed after this time without a read.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+type LocationsCell = OnceCell<Arc<Locations>>;
+
+/// An index and its sources, as a server has reported them.
+pub(super) struct ResolvedIndex {
+    pub(super) image: v1::IndexedImage,
+    pub(super) spec: v1::ImageIndexSpec,
+    pub(super) resolved: v1::ResolvedImageIndex,
+    pub(super) key: Key,
+}
+
+impl ResolvedIndex {
+    pub(super) fn has_source(&self) -> bool {
+        self.spec.in_bucket || !self.resolved.peers.is_empty()
+    }
+}
+
+/// The images that were read recently.
+#[derive(Default)]
+pub(super) struct Remotes {
+    by_subject: HashMap<Subject, Arc<Remote>>,
+    /// Shared by the images that have the same layer.
+    locations: HashMap<BlobId, Weak<LocationsCell>>,
+}
+
+impl Remotes {
+    pub(super) fn free_idle(&mut self, now: Duration) {
+        self.by_subject.retain(|_, remote| {
+            let mut state = lock(&remote.state);
+            let is_idle = state.used_at + IDLE_TIMEOUT < now;
+            state.locations.retain(|_, _| !is_idle);
+            !is_idle || Arc::strong_count(remote) > 1
+        });
+        self.locations.retain(|_, cell| cell.strong_count() > 0);
+    }
+}
+
+/// An image whose content is in the cluster.
+pub(in crate::artifacts) struct Remote {
+    store: Images,
+    subject: Subject,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    index: Option<Arc<ResolvedIndex>>,
+    locations: HashMap<BlobId, Arc<LocationsCell>>,
+    used_at: Duration,
+    refreshed_at: Duration,
+    reindexed_at: Duration,
+    /// When and why indexing the image again has last failed.
+    reindex_failure: Option<(Duration, String)>,
+}
+
+impl Images {
+    /// Returns the reader of an image. It asks the servers on first use.
+    pub(in crate::artifacts) fn remote(&self, subject: &Subject) -> Arc<Remote> {
+        let new = || {
+            Arc::new(Remote {
+                store: self.clone(),
+                subject: subject.clone(),
+                state: Mutex::default(),
+            })
+        };
+        let Ok(cluster) = self.cluster() else { return new() };
+        lock(&cluster.remotes).by_subject.entry(subject.clone()).or_insert_with(new).clone()
+    }
+}
+
+impl Remote {
+    pub(in crate::artifacts) fn subject(&self) -> &Subject {
+        &self.subject
+    }
+
+    /// Returns the layers, lowest first.
+    pub(in crate::artifacts) async fn layers(&self) -> Result<Vec<IndexedLayer>, Error> {
+        layers_of(&*self.index().await?)
+    }
+
+    /// Fetches the list of a layer's files. Asks each source once.
+    pub(in crate::artifacts) async fn manifest(
+        &self,
+        layer: &IndexedLayer,
+    ) -> Result<Arc<Manifest>, Error> {
+        let (manifest, locations) = self.read_manifest(&*self.index().await?, layer.id).await?;
+        // Another image with this layer may have set them.
+        let _ = self.locations(layer.id)?.set(locations);
+        Ok(Arc::new(manifest))
+    }
+
+    /// Returns verified chunks, of at most 15 MiB together. Waits while a source may come back.
+    pub(in crate::artifacts) async fn fetch(
+        &self,
+        ids: &[[u8; 32]],
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let started = self.store.monotonic();
+        let mut deadline = started + FETCH_TIMEOUT;
+        loop {
+            let problem = match Box::pin(self.try_fetch(ids)).await {
+                Ok(chunks) => return Ok(chunks),
+                Err(problem) => problem,
+            };
+            let reindex_failure = lock(&self.state).reindex_failure.clone();
+            let (_, reindex_problem) =
+                reindex_failure.filter(|(at, _)| *at >= started).unwrap_or_default();
+            if self.store.monotonic() > deadline.min(started + REINDEX_TIMEOUT) {
+                let image = self.subject.to_proto().name;
+                return Err(Error::NoSource {
+                    image,
+                    problem: format!("{problem}{reindex_problem}"),
+                });
+            }
+            let failed = lock(&self.state).index.clone();
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            if self.is_due(|state| &mut state.refreshed_at, RETRY_INTERVAL) {
+                // Without the servers, the known peers may still respond.
+                let _ = self.refresh().await;
+            }
+            let Some(failed) = failed else { continue };
+            if !failed.spec.indexer.is_empty() {
+                // Otherwise the failing attempts of concurrent reads would keep each other waiting.
+                if reindex_problem.is_empty() {
+                    deadline = self.store.monotonic() + FETCH_TIMEOUT;
+                }
+            } else if (failed.spec.nodes.is_empty() && !failed.spec.in_bucket
+                || self.store.monotonic() > started + REINDEX_DELAY)
+                && self.is_due(|state| &mut state.reindexed_at, REINDEX_DELAY)
+                && let Err(error) = Box::pin(self.reindex(&failed)).await
+            {
+                tracing::warn!(image = failed.image.name, %problem, %error, "cannot index an image again");
+                lock(&self.state).reindex_failure =
+                    Some((self.store.monotonic(), format!(", and {error}")));
+            }
+        }
+    }
+
+    /// Returns what the first start of the image has stored.
+    pub(in crate::artifacts) async fn prefetch_list(&self) -> Option<Vec<u8>> {
+        let index = self.index().await.ok()?;
+        let blob = self.read_blob(&index, index.spec.prefetch_list.parse().ok()?).await.ok()?;
+        index.key.open(PREFETCH_LABEL, blob)
+    }
+
+    /// Replaces the list for later starts.
+    pub(in crate::artifacts) async fn store_prefetch_list(&self, list: Vec<u8>) {
+        let store = async {
+            let index = self.index().await?;
+            let prefetch_list = index.key.seal(PREFETCH_LABEL, &list).map_err(failure)?.into();
+            let request = request(Action::StorePrefetchList, &index.image);
+            self.store.call_index(v1::ImageIndexRequest { prefetch_list, ..request }).await
+        };
+        if let Err(error) = store.await {
+            tracing::info!(subject = ?self.subject, %error, "cannot store the prefetch list");
+        }
+    }
+
+    pub(super) async fn refresh(&self) -> Result<Arc<ResolvedIndex>, Error> {
+        let image = self.subject.to_proto();
+        let mut resolved = self.store.look_up_index(&image).await?;
+        resolved.peers.shuffle(&mut rand::rng());
+        let secret = resolved.key.take().unwrap_or_default().secret;
+        let is_volume = matches!(self.subject, Subject::Volume { .. });
+        let key = if is_volume { Key::new(&secret) } else { Key::for_images(&secret) };
+        let spec = resolved.spec.take().unwrap_or_default();
+        let index = Arc::new(ResolvedIndex { image, spec, resolved, key });
+        let mut state = lock(&self.state);
+        state.refreshed_at = self.store.monotonic();
+        Ok(state.index.insert(index).clone())
+    }
+
+    pub(super) async fn index(&self) -> Result<Arc<ResolvedIndex>, Error> {
+        let Some(index) = lock(&self.state).index.clone() else { return self.refresh().await };
+        if self.is_due(|state| &mut state.refreshed_at, REFRESH_INTERVAL) {
+            let remote = self.store.remote(&self.subject);
+            self.store.spawn("image-index-lookup", async move {
+                let _ = remote.refresh().await;
+            });
+        }
+        Ok(index)
+    }
+
+    pub(super) async fn read_blob(
+        &self,
+        index: &ResolvedIndex,
+        id: BlobId,
+    ) -> Result<Vec<u8>, Error> {
+        let range = v1::BlobRange { blob: id.to_string(), offset: 0, length: 0 };
+        let verify = move |data: &[u8]| (BlobId::of(data) == id).then(|| data.to_vec());
+        Box::pin(self.store.read_ranges(index, vec![range], verify)).await
+    }
+
+    async fn try_fetch(&self, ids: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, Error> {
+        let index = &*self.index().await?;
+        let load = |IndexedLayer { id, .. }| async move {
+            let read = || async { Ok::<_, Error>(self.read_manifest(index, id).await?.1) };
+            self.locations(id)?.get_or_try_init(read).await.cloned()
+        };
+        let locations = try_join_all(layers_of(index)?.into_iter().map(load)).await?;
+        let mut chunks = Vec::with_capacity(ids.len());
+        // Each chunk may also need the salt of its pack.
+        for ids in ids.chunks(RANGES_MAX / 2) {
+            let plan =
+                ReadPlan::new(&locations, ids).ok_or_else(|| failure("its index was deleted"))?;
+            let ranges = plan.ranges().iter().map(|(blob, range)| v1::BlobRange {
+                blob: blob.to_string(),
+                offset: range.start,
+                length: range.end - range.start,
+            });
+            let (ranges, key) = (ranges.collect(), index.key.clone());
+            chunks.extend(
+                self.store.read_ranges(index, ranges, move |data| plan.open(&key, data)).await?,
+            );
+        }
+        Ok(chunks)
+    }
+
+    async fn read_manifest(
+        &self,
+        index: &ResolvedIndex,
+        id: BlobId,
+    ) -> Result<(Manifest, Arc<Locations>), Error> {
+        let parts = Index::decode(&self.read_blob(index, id).await?).map_err(failure)?.manifest;
+        let parts = try_join_all(parts.into_iter().map(|id| self.read_blob(index, id))).await?;
+        let key = index.key.clone();
+        let opened = self.store.run_pooled(move |_| {
+            let manifest = Manifest::open(&key, parts).map_err(failure)?;
+            let locations = Arc::new(Locations::of(&manifest));
+            Ok((manifest, locations))
+        });
+        opened.await?
+    }
+
+    fn locations(&self, id: BlobId) -> Result<Arc<LocationsCell>, Error> {
+        let mut remotes = lock(&self.store.cluster()?.remotes);
+        let cell = remotes.locations.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        remotes.locations.insert(id, Arc::downgrade(&cell));
+        let mut state = lock(&self.state);
+        state.used_at = self.store.monotonic();
+        state.locations.insert(id, Arc::clone(&cell));
+        Ok(cell)
+    }
+
+    /// Replaces an index whose sources have failed, unless another node does.
+    async fn reindex(&self, failed: &ResolvedIndex) -> Result<(), Error> {
+        let original = match self.store.local_original(&failed.image).await {
+            Ok(original) => original,
+            Err(_) => self.store.remote_original(&failed.image, &failed.resolved).await?,
+        };
+        if let Some(lease) =
+            self.store.acquire_lease(&failed.image, failed.spec.layers.clone()).await?
+        {
+            // The corrupt blob may be one of this node's, which a new catalog verifies again.
+            self.store.run_pooled(|cluster| lock(&cluster.catalogs).clear()).await?;
+            self.store.index_image(&lease, original).await?;
+        }
+        self.refresh().await.map(drop)
+    }
+
+    /// Lets one of several concurrent reads do something, at most once in the interval.
+    fn is_due(&self, last: fn(&mut State) -> &mut Duration, interval: Duration) -> bool {
+        let (mut state, now) = (lock(&self.state), self.store.monotonic());
+        let last = last(&mut state);
+        let is_due = last.is_zero() || *last + interval <= now;
+        if is_due {
+            *last = now;
+        }
+        is_due
+    }
+}
+
+fn layers_of(index: &ResolvedIndex) -> Result<Vec<IndexedLayer>, Error> {
+    let parse = |layer: &v1::IndexedLayer| {
+        Ok(IndexedLayer {
+            name: layer.digest.parse().map_err(failure)?,
+            id: layer.index.parse().map_err(failure)?,
+            size_bytes: layer.size.parse::<Bytes>().unwrap_or_default().0,
+        })
+    };
+    index.spec.layers.iter().map(parse).collect()
+}

@@ -1,0 +1,164 @@
+//! Serves `Images.Prepare`: chooses a node, and has it index an image unless that was done before.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_proto::{
+    builds,
+    ids::NodeName,
+    image::Reference,
+    image_indexes::{Origin, UNSUITABLE_NODE, name},
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    snapshots,
+    v1::{self, image_index_request::Action, snapshot_call::Body},
+};
+use boss_raft::state::{View, rbac::Attributes};
+
+use super::{blobs::nodes_with_imported_image, is_ready, ready_first, usable_snapshot};
+use crate::{
+    admission::authorize, auth::Identity, error::Error, image_indexes::access, sessions::Sessions,
+};
+
+/// How often a request checks whether another node has finished indexing its image.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Sessions {
+    pub(in crate::sessions) async fn prepare_image(
+        self: &Arc<Self>,
+        identity: &Identity,
+        view: View,
+        request: v1::PrepareImageRequest,
+    ) -> Result<v1::PreparedImage, Error> {
+        let node = Key::cluster(Kind::Node, &*request.node_name);
+        let attributes = Attributes::for_object("create", &node).with_subresource("images");
+        authorize(&view, identity, &attributes)?;
+        let (image, mut nodes) = locate(&view, identity, &request)?;
+        if !node.name.is_empty() {
+            view.get(&node).ok_or_else(|| Error::NotFound(format!("{node} does not exist")))?;
+            nodes = vec![node.name.clone()];
+        }
+        drop(view);
+        let call = v1::PrepareCall { image: Some(image), request: Some(request) };
+        let mut problem = "no node is Ready: see `bossctl get nodes`".to_owned();
+        // In a fixed order, since images share content only on the same node.
+        for node in nodes {
+            match Box::pin(self.prepare_on(&identity.uid, &node, call.clone())).await {
+                Err(Error::NodeRefused(message)) => problem = format!("node {node}: {message}"),
+                result => return result,
+            }
+        }
+        Err(Error::Precondition(problem))
+    }
+
+    /// Fails with `NodeRefused` if another node should be tried.
+    async fn prepare_on(
+        self: &Arc<Self>,
+        caller: &str,
+        node: &str,
+        call: v1::PrepareCall,
+    ) -> Result<v1::PreparedImage, Error> {
+        let mut image = call.image.clone().unwrap_or_default();
+        if image.id.is_empty() {
+            let response = self.prepare_call(caller, node, call.clone()).await?;
+            image = response.image.unwrap_or_default();
+        }
+        let namespace = call.request.as_ref().map_or("", |request| &request.namespace);
+        let scope = access::scope(&self.deps.handle.view(), &image, namespace)
+            .ok_or_else(|| Error::NotFound(format!("namespace {namespace} does not exist")))?;
+        let update = |action: Action, layers| {
+            let image = Some(image.clone());
+            let request = v1::ImageIndexRequest {
+                action: action.into(),
+                image,
+                layers,
+                ..Default::default()
+            };
+            self.update_image_index(v1::ImageIndexUpdate {
+                request: Some(request),
+                node_name: node.to_owned(),
+                scope: scope.clone(),
+                prepared: true,
+            })
+        };
+        loop {
+            let spec = update(Action::Lookup, Vec::new()).await?;
+            if spec.in_bucket || !self.peer_grants(&image, &spec.nodes).await.is_empty() {
+                return Ok(v1::PreparedImage {
+                    name: name(&image),
+                    size: spec.size,
+                    unchanged: true,
+                });
+            }
+            if spec.indexer.is_empty()
+                && update(Action::Acquire, spec.layers).await?.indexer == node
+            {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let call = v1::PrepareCall { image: Some(image.clone()), ..call };
+        let result = self.prepare_call(caller, node, call).await;
+        let spec = update(Action::Release, Vec::new()).await;
+        result?;
+        Ok(v1::PreparedImage { name: name(&image), size: spec?.size, unchanged: false })
+    }
+
+    async fn prepare_call(
+        self: &Arc<Self>,
+        caller: &str,
+        node: &str,
+        call: v1::PrepareCall,
+    ) -> Result<v1::SnapshotAnswer, Error> {
+        let exchange = Box::pin(self.exchange(caller, node, Body::Prepare(call))).await;
+        let (response, _) = exchange.map_err(|error| Error::NodeRefused(error.to_string()))?;
+        match &*response.reason {
+            "" => Ok(response),
+            // An agent that does not know the call responds with NodeError.
+            UNSUITABLE_NODE | "NodeError" => Err(Error::NodeRefused(response.message)),
+            _ => Err(Error::Precondition(response.message)),
+        }
+    }
+}
+
+/// Returns what the name means to a pod of the namespace, and the nodes that can index it.
+fn locate(
+    view: &View,
+    identity: &Identity,
+    request: &v1::PrepareImageRequest,
+) -> Result<(v1::IndexedImage, Vec<String>), Error> {
+    let v1::PrepareImageRequest { image, namespace, .. } = request;
+    let named = |origin: Origin, name: String| v1::IndexedImage {
+        origin: origin.to_string(),
+        name,
+        ..Default::default()
+    };
+    let tag = builds::tag_name(image).and_then(|name| {
+        let record = view.get(&Key::new(Kind::ImageTag, &**namespace, name))?;
+        Some(v1::ImageTag::from_object(&record.object)?.spec.as_ref()?.snapshot_name.as_str())
+    });
+    if let Some(name) = tag.or_else(|| snapshots::name_of(image)) {
+        let key = Key::new(Kind::PodSnapshot, &**namespace, name);
+        authorize(view, identity, &Attributes::for_object("get", &key))?;
+        let (id, status) = usable_snapshot(view, &key)?;
+        if status.content.iter().any(|content| !content.files.is_empty()) {
+            return Err(Error::invalid("image", "is a snapshot with memory", "use one without"));
+        }
+        let image = named(Origin::PodSnapshot, name.to_owned());
+        let image = v1::IndexedImage { id, namespace: namespace.clone(), ..image };
+        return Ok((image, ready_first(view, status.nodes.clone())));
+    }
+    let name = image.parse::<Reference>();
+    let name = name.map_err(|problem| Error::invalid("image", problem.to_string(), ""))?;
+    let importers = nodes_with_imported_image(view, &NodeName::new(""), &name);
+    if !importers.is_empty() {
+        return Ok((named(Origin::Import, name.to_string()), importers));
+    }
+    let nodes = view.list(Kind::Node, None).filter_map(|record| {
+        let node = record.node().filter(|node| is_ready(node))?;
+        Some((node.spec.as_ref().is_some_and(|spec| spec.unschedulable), record.key.name.clone()))
+    });
+    let mut nodes: Vec<_> = nodes.collect();
+    nodes.sort();
+    Ok((named(Origin::Registry, name.to_string()), nodes.into_iter().map(|node| node.1).collect()))
+}
