@@ -24,6 +24,7 @@ use crate::{
     docker::{self, Docker},
     moves::{configure_criu, wait_for_hibernation},
     net::namespaces::run,
+    registry::{Registry, RegistryAuth},
     serve::Serve,
     vms,
 };
@@ -55,7 +56,8 @@ pub(super) struct World {
     serves: BTreeMap<&'static str, Serve>,
     pub(super) bossctl: Bossctl,
     tasks: Tasks,
-    _bucket: Bucket,
+    pub(super) bucket: Bucket,
+    pub(super) registry: Registry,
     pub(super) cluster: Cluster,
 }
 
@@ -80,6 +82,8 @@ impl World {
             cluster
                 .configure_nodes(&format!("[providers.microvm]\naccelerator = '{accelerator}'\n"));
         }
+        let registry = Registry::start(RegistryAuth::Password).await?;
+        registry.configure_nodes(&cluster)?;
         let mut hosts = Vec::new();
         let disk_bytes = if has_microvms { MICROVM_DISK_BYTES } else { DISK_BYTES };
         for index in 0..NODES {
@@ -99,7 +103,8 @@ impl World {
             serves: BTreeMap::new(),
             bossctl: Bossctl::of(&cluster),
             tasks,
-            _bucket: bucket,
+            bucket,
+            registry,
             cluster,
         };
         world.wait_for_providers().await;

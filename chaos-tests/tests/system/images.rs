@@ -4,6 +4,8 @@
 mod fixture;
 mod image_cache;
 mod image_volumes;
+mod indexes;
+mod lazy;
 mod signatures;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
