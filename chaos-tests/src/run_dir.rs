@@ -105,6 +105,7 @@ pub fn clean_up(run: &Path) {
     remove_sandbox_cgroups(run);
     cgroups::remove_groups_of(run);
     remove_networks_of(run);
+    remove_image_mounts_of(run);
 }
 
 /// Starts the janitor, which cleans up if this process is killed; it notices when a pipe from us
@@ -206,6 +207,15 @@ pub(crate) fn remove_networks_of(run: &Path) {
         if let Some(id) = owner["id"].as_str() {
             networks::remove(id);
         }
+    }
+}
+
+/// Removes the mounts of lazily loaded images that killed agents have left.
+pub(crate) fn remove_image_mounts_of(run: &Path) {
+    for mounts in find_files("image-mounts", run).iter().flat_map(fs::read_link) {
+        let _ =
+            networks::run_quietly(std::process::Command::new("umount").arg("--lazy").arg(&mounts));
+        let _ = fs::remove_dir(mounts);
     }
 }
 

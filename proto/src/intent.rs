@@ -345,6 +345,8 @@ words! {
         ProviderUnavailable = "ProviderUnavailable",
         /// The artifact could not be fetched.
         ArtifactFetchFailed = "ArtifactFetchFailed",
+        /// The pod has read content of a lazily loaded image that no source could deliver.
+        ImageUnavailable = "ImageUnavailable",
         /// The spec contradicts itself.
         InvalidSpec = "InvalidSpec",
         /// A required resource is not available in the requested amount.

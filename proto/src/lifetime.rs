@@ -103,6 +103,8 @@ words! {
         OutOfMemory = "OutOfMemory",
         /// The pod's expiry time or `activeDeadlineSeconds` has passed.
         Expired = "Expired",
+        /// No source could deliver content of a lazily loaded image.
+        ImageUnavailable = "ImageUnavailable",
     }
 }
 
@@ -111,6 +113,13 @@ impl InfrastructureFailure {
     #[must_use]
     pub fn of(pod: &Pod) -> Option<Self> {
         pod.status.as_ref()?.infrastructure_failure.parse().ok()
+    }
+
+    /// Derives [`Self::ImageUnavailable`], which apply versions before 16 do not know.
+    #[must_use]
+    pub fn of_image(pod: &Pod) -> Option<Self> {
+        (pod.status.as_ref()?.reason == Reason::ImageUnavailable.as_str())
+            .then_some(Self::ImageUnavailable)
     }
 
     /// Derives the failure from the pod's other fields. The first cause wins: a pod that has
@@ -191,6 +200,10 @@ pub fn expires_at_ms(spec: &PodSpec) -> Option<u64> {
 
 /// Sets an absent `expiry.expiresAt` from `expiry.afterSeconds`.
 pub fn arm(spec: &mut PodSpec, now_ms: u64) {
+    // The lifetime of a queued pod starts at its admission.
+    if crate::queue::is_unadmitted(spec) {
+        return;
+    }
     if let Some(expiry) = spec.expiry.as_mut().filter(|expiry| expiry.after_seconds > 0) {
         let at_ms = now_ms.saturating_add(u64::from(expiry.after_seconds) * 1_000);
         expiry.expires_at.get_or_insert(timestamp(at_ms));

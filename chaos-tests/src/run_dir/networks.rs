@@ -29,6 +29,6 @@ pub(super) fn remove(id: &str) {
     fs::remove_dir_all(&dir).ok();
 }
 
-fn run_quietly(command: &mut Command) -> io::Result<()> {
+pub(super) fn run_quietly(command: &mut Command) -> io::Result<()> {
     run(command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()))
 }

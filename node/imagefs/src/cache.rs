@@ -22,7 +22,7 @@ use std::{
 
 use boss_chunks::Key;
 
-use crate::{Device, Id, device::Object, erofs::BLOCK, invalid, lock};
+use crate::{Device, Id, device::Object, erofs::BLOCK, invalid, kernel, lock, session::MOUNTS};
 
 const COMPLETE: &str = "";
 const PARTIAL: &str = ".part";
@@ -161,12 +161,17 @@ impl Cache {
         files.sort_by_cached_key(|(id, written, ..)| (retentions[id], *written));
         let before: u64 = files.iter().map(|(_, _, bytes, _)| bytes).sum();
         let mut left = before;
+        let mut was_in_use = false;
         for (id, _, bytes, name) in files {
             if left <= bytes_max || retentions[&id] >= Some(keep) {
                 break;
             }
             let _changing = self.lock(id);
+            was_in_use |= retentions[&id] >= Some(Retention::InUse);
             left -= fs::remove_file(self.dir.join(name)).map_or(0, |()| bytes);
+        }
+        if was_in_use && let Ok(mounts) = fs::read_link(self.dir.with_file_name(MOUNTS)) {
+            kernel::release_closed_files(&mounts.to_string_lossy());
         }
         self.bytes.store(left + self.bytes().saturating_sub(counted), Ordering::Relaxed);
         before - left

@@ -1,6 +1,7 @@
 //! Probes the kernel's features, and creates loop devices and mounts.
 
 use std::{
+    collections::HashSet,
     ffi::CString,
     fs::{self, File},
     io,
@@ -10,8 +11,13 @@ use std::{
 };
 
 use rustix::{
-    fs::{Advice, XattrFlags, fadvise, setxattr},
-    mount::{FsOpenFlags, MountFlags, UnmountFlags, fsopen},
+    fs::{
+        Advice, Mode, OFlags, ResolveFlags, XattrFlags, fadvise, fstat, major, minor, openat2,
+        setxattr,
+    },
+    mount::{
+        FsOpenFlags, FsPickFlags, MountFlags, UnmountFlags, fsconfig_reconfigure, fsopen, fspick,
+    },
 };
 
 use crate::{erofs::BLOCK, set_field};
@@ -69,6 +75,45 @@ pub(crate) fn follows_redirects(dir: &Path) -> bool {
     let content = probe();
     unmount(&dir.join("merged"));
     content.is_ok_and(|content| content == b"1")
+}
+
+/// Drops the unused dentries of the overlays with a layer in `mounts`. They would keep the space of
+/// evicted files until their containers end.
+pub(crate) fn release_closed_files(mounts: &str) {
+    let (mut namespaces, mut released) = (HashSet::new(), HashSet::new());
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if !fs::read_link(process.join("ns/mnt"))
+            .is_ok_and(|namespace| namespaces.insert(namespace))
+        {
+            continue;
+        }
+        let table = fs::read(process.join("mountinfo")).unwrap_or_default();
+        let is_ours = |line: &&str| {
+            line.split_once(" - overlay ").is_some_and(|(_, options)| options.contains(mounts))
+        };
+        for line in String::from_utf8_lossy(&table).lines().filter(is_ours) {
+            if let [_, _, device, _, path, ..] = line.split(' ').collect::<Vec<_>>()[..]
+                && !released.contains(device)
+                && reconfigure(&process.join("root"), path, device).is_ok()
+            {
+                released.insert(device.to_owned());
+            }
+        }
+    }
+}
+
+/// Reconfigures a file system without any change, which shrinks its dentry cache.
+fn reconfigure(root: &Path, path: &str, device: &str) -> io::Result<()> {
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
+    let mount =
+        openat2(File::open(root)?, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)?;
+    let found = fstat(&mount)?.st_dev;
+    if format!("{}:{}", major(found), minor(found)) != device {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    // A read-only overlay reports an error, but only after the cache was shrunk.
+    let _ = fsconfig_reconfigure(fspick(&mount, ".", FsPickFlags::FSPICK_CLOEXEC)?);
+    Ok(())
 }
 
 /// Mounts an EROFS image through a loop device, and starts to read its metadata ahead.

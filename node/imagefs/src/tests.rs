@@ -230,6 +230,27 @@ fn eviction_begins_with_idle_content_and_spares_what_a_pinned_layer_shares() {
     assert_eq!(refill(), [0, 1, 1, 0]);
 }
 
+#[test]
+fn an_overlay_does_not_keep_the_space_of_an_evicted_file() {
+    let fixture = Fixture::new();
+    let root = fixture.dir.path().join("root");
+    let flags = rustix::mount::MountFlags::empty();
+    if kernel::mount("tmpfs", &root, "tmpfs", flags, "").is_err() {
+        return;
+    }
+    ["a", "b"].iter().for_each(|dir| fs::create_dir(root.join(dir)).unwrap());
+    let free = || rustix::fs::statvfs(&root).unwrap().f_bfree;
+    let before = free();
+    fs::write(root.join("a/file"), "content").unwrap();
+    let options = format!("lowerdir={0}/a:{0}/b", root.display());
+    kernel::mount("overlay", &root.join("merged"), "overlay", flags, &options).unwrap();
+    fs::read(root.join("merged/file")).unwrap();
+    fs::remove_file(root.join("a/file")).unwrap();
+    assert!(free() < before);
+    kernel::release_closed_files(root.to_str().unwrap());
+    assert_eq!(free(), before);
+}
+
 proptest! {
     #[test]
     fn a_read_returns_the_content_or_a_miss_whatever_is_cached(

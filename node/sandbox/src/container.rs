@@ -9,6 +9,7 @@ pub mod external;
 mod fork;
 mod identity;
 pub(crate) mod init;
+pub mod lazy_layers;
 mod masks;
 mod mount_table;
 mod mounts;

@@ -88,7 +88,18 @@ impl Images {
     pub(super) fn locate(&self, digest: &Digest, is_file: bool) -> Option<LocatedBlob> {
         let names = [public_name(digest, is_file)].into_iter();
         let mut names = names.chain(self.private_names(digest, is_file));
-        names.find_map(|name| self.find_named(name, digest, is_file))
+        names
+            .find_map(|name| self.find_named(name, digest, is_file))
+            .or_else(|| self.locate_indexed(digest).filter(|_| !is_file))
+    }
+
+    /// Finds a layer that was loaded from an index, and mounts it unless it has been unpacked since.
+    fn locate_indexed(&self, digest: &Digest) -> Option<LocatedBlob> {
+        self.layers().lazy.names_of(digest).into_iter().find_map(|name| {
+            let located = self.find_named(name, digest, false)?;
+            let lazy = self.layers().lazy.get(&located.name);
+            lazy.is_none_or(|lazy| self.mount(&lazy, None).is_ok()).then_some(located)
+        })
     }
 
     /// Reserves the first unused name for a new copy.
@@ -123,8 +134,14 @@ impl Images {
     /// copied once. Blocks.
     pub(super) fn exportable_layer(&self, layer: &Digest) -> Result<LocatedBlob, Error> {
         let layers = self.layers();
-        let digest =
-            layers.archive(layer).map(|archive| archive.digest).or_else(|| layers.copy_of(layer));
+        // Another index may have the same layer, but this image gives access only to its own.
+        if let Some(own) = layers
+            .archive(layer)
+            .and_then(|archive| self.find_named(layer.clone(), &archive.digest, false))
+        {
+            return Ok(own);
+        }
+        let digest = layers.copy_of(layer);
         if let Some(located) = digest.and_then(|digest| self.locate(&digest, false)) {
             return Ok(located);
         }

@@ -43,6 +43,9 @@ pub(super) struct Record {
     pub(super) verified: BTreeSet<(String, String)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) snapshot: Option<Snapshot>,
+    /// Set if the image was loaded from its index. This copy is then only a cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lazy: Option<super::indexed::Subject>,
 }
 
 /// The additional record of an image that is a snapshot.
@@ -82,9 +85,10 @@ impl Record {
         self.snapshot.is_none() && !self.is_collectable()
     }
 
-    /// Whether garbage collection may remove the image: only what a registry can deliver again.
+    /// Whether garbage collection may remove the image: only what can be fetched again.
     pub(super) fn is_collectable(&self) -> bool {
         match self.source {
+            _ if self.lazy.is_some() => self.snapshot.is_none(),
             Source::Registry => true,
             Source::Import => false,
             // Infer the source. Older agents recorded credentials, or both a tag and an index

@@ -25,7 +25,7 @@ struct Entry {
 }
 
 impl Store for Images {
-    fn items(&self, _: Scope) -> BoxFuture<'_, Vec<Item>> {
+    fn items(&self, scope: Scope) -> BoxFuture<'_, Vec<Item>> {
         Box::pin(async move {
             let review = self.review().await;
             let pinned = self.hold_pinned().await;
@@ -43,7 +43,13 @@ impl Store for Images {
                 )
             });
             let store = self.clone();
-            let list = move || Ok(store.list_items(entries));
+            let list = move || {
+                Ok(store
+                    .list_items(entries)
+                    .into_iter()
+                    .chain(store.content_items(scope))
+                    .collect())
+            };
             self.run_blocking("image-inventory", list).await.unwrap_or_default()
         })
     }
@@ -79,6 +85,7 @@ impl Images {
             Some(snapshot) if snapshot.is_orphan => DataKind::PodSnapshots,
             Some(snapshot) if is_in(&review.build_steps, &snapshot.uid) => DataKind::BuildCache,
             Some(snapshot) if is_in(&review.unassigned, &snapshot.uid) => DataKind::SnapshotCopies,
+            Some(_) if record.lazy.is_some() => DataKind::SnapshotCopies,
             Some(_) => DataKind::PodSnapshots,
         };
         let is_unused = !self.uses().is_in_use(&record.digest);

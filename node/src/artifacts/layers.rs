@@ -8,6 +8,7 @@
 //! lists the directories without an archive entry, separated by NUL.
 
 mod archives;
+mod lazy;
 pub(super) mod module;
 
 use std::{
@@ -23,7 +24,10 @@ use boss_base::files::{PRIVATE, create_private_directory, write_atomic};
 use boss_sandbox::proc_stat::boot_id;
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::archives::{Archive, Staged};
+pub(super) use self::{
+    archives::{Archive, Staged},
+    lazy::{LazyLayer, LazyLayers},
+};
 use super::{
     Digest, Error, Settings,
     decompress::{Bounded, Budget, decompress},
@@ -53,6 +57,7 @@ struct LayerMetadata {
 /// The layers of one store.
 #[derive(Debug)]
 pub(super) struct Layers {
+    pub(super) lazy: LazyLayers,
     dir: PathBuf,
     bytes_max: u64,
     ownership: Ownership,
@@ -70,6 +75,7 @@ impl Layers {
         let is_root = rustix::process::geteuid().is_root();
         let ownership = if is_root { Ownership::Preserved } else { Ownership::Recorded };
         let layers = Self {
+            lazy: LazyLayers::open(dir),
             dir: dir.to_owned(),
             bytes_max,
             ownership,
@@ -81,17 +87,41 @@ impl Layers {
             create_private_directory(&subdir).map_err(Error::io("create", &subdir))?;
         }
         layers.recover().map_err(Error::io("clean up", dir))?;
+        if layers.lazy.dir.exists() {
+            layers
+                .names()
+                .iter()
+                .for_each(|name| layers.lazy.record_archive(name, &layers.layer_dir(name)));
+        }
         Ok(layers)
     }
 
-    /// The directory that overlayfs stacks.
+    /// The directory that overlayfs stacks. A lazy layer stays in use after it is unpacked, so that
+    /// its sandboxes keep their inode numbers.
     pub(super) fn fs_dir(&self, layer: &Digest) -> PathBuf {
-        self.layers_dir().join(digest::file_name(layer)).join("fs")
+        self.lazy.get(layer).map_or_else(|| self.layer_dir(layer).join("fs"), |lazy| lazy.fs_dir())
+    }
+
+    pub(super) fn is_unpacked(&self, layer: &Digest) -> bool {
+        self.layer_dir(layer).exists()
+    }
+
+    /// Whether the layer depends on other machines.
+    pub(super) fn is_lazy(&self, layer: &Digest) -> bool {
+        self.only_lazy(layer).is_some()
+    }
+
+    fn only_lazy(&self, layer: &Digest) -> Option<std::sync::Arc<LazyLayer>> {
+        self.lazy.get(layer).filter(|_| !self.is_unpacked(layer))
+    }
+
+    fn metadata_dir(&self, layer: &Digest) -> PathBuf {
+        self.only_lazy(layer).map_or_else(|| self.layer_dir(layer), |lazy| lazy.dir.clone())
     }
 
     /// The unpacked size of a layer; `None` if it is absent.
     pub(super) fn size_bytes(&self, layer: &Digest) -> Option<u64> {
-        read_size(&self.layers_dir().join(digest::file_name(layer)))
+        read_size(&self.metadata_dir(layer))
     }
 
     /// Lists all layers and plain files.
@@ -102,6 +132,9 @@ impl Layers {
 
     /// Describes a layer or a plain file to the ledger.
     pub(super) fn part(&self, layer: &Digest) -> Part {
+        if let Some(lazy) = self.only_lazy(layer) {
+            return lazy.dir.clone().into();
+        }
         let path = self.layers_dir().join(digest::file_name(layer));
         // A plain file may be sparse, and have hard links in sandboxes.
         let is_file = self.archive(layer).is_some_and(|archive| archive.is_file);
@@ -110,8 +143,7 @@ impl Layers {
 
     /// The length of the holes in the layer's sparse files.
     pub(super) fn hole_bytes(&self, layer: &Digest) -> u64 {
-        read_metadata(&self.layers_dir().join(digest::file_name(layer)))
-            .map_or(0, |metadata| metadata.hole_bytes)
+        read_metadata(&self.metadata_dir(layer)).map_or(0, |metadata| metadata.hole_bytes)
     }
 
     /// Returns the layers of an image, lowest first, with derived layers added: one above each
@@ -126,7 +158,7 @@ impl Layers {
         let mut derived = Vec::new();
         for layer in layers {
             stack.push(layer.clone());
-            let metadata = read_metadata(&self.layers_dir().join(digest::file_name(layer)));
+            let metadata = read_metadata(&self.metadata_dir(layer));
             let borrowed = metadata.map(|metadata| metadata.borrowed).unwrap_or_default();
             if !borrowed.is_empty() {
                 // The link targets depend on all layers below.
@@ -149,13 +181,13 @@ impl Layers {
 
     fn stacked_layer(&self, layer: &Digest) -> StackedLayer {
         let root = self.fs_dir(layer);
-        let listed = fs::read(root.with_file_name(IMPLICIT)).unwrap_or_default();
+        let listed = fs::read(self.metadata_dir(layer).join(IMPLICIT)).unwrap_or_default();
         let paths = listed.split(|byte| *byte == 0).filter(|path| !path.is_empty());
         StackedLayer { root, implicit: paths.map(|path| OsStr::from_bytes(path).into()).collect() }
     }
 
     /// Creates a layer that has no archive, unless it exists.
-    fn derive(
+    pub(super) fn derive(
         &self,
         name: &Digest,
         fill: impl FnOnce(&Path) -> io::Result<Unpacked>,

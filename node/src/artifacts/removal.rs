@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use boss_base::tasks::OnExit;
+use boss_imagefs::Retention;
 use rustix::fs::statvfs;
 use tokio::sync::broadcast;
 
@@ -72,7 +73,7 @@ impl Images {
         let prune = move || {
             let unused = store
                 .list_unused(|record| record.snapshot.is_none() && needed.by(record).is_none());
-            store.remove_images(&unused)
+            store.remove_images(&unused).map(|removed| store.remove_content(removed))
         };
         self.run_blocking("image-prune", prune).await
     }
@@ -87,6 +88,7 @@ impl Images {
         self.ledger().add_store(self.clone());
         // Layers that were rebuilt after a reboot are not durable yet.
         self.spawn_sync();
+        self.start_lazy_tasks();
         let store = self.clone();
         let tasks = &self.settings().tasks;
         let token = tasks.token();
@@ -139,6 +141,7 @@ impl Images {
             if store.usage_percent()? <= thresholds.high_percent {
                 return Ok(());
             }
+            while store.usage_percent()? > thresholds.low_percent && store.evict_idle_content() {}
             // One at a time: the space that an image frees depends on the layers that others share.
             for image in store.list_unused(Record::is_collectable) {
                 if store.usage_percent()? <= thresholds.low_percent {
@@ -154,6 +157,11 @@ impl Images {
     /// Collects the least recently used images until the cache is within its size limit.
     fn trim_cache(&self) -> Result<(), Error> {
         let Some(bytes_max) = self.options().cache_bytes_max else { return Ok(()) };
+        // Unpacked layers can displace no more than half of the limit in content of lazy ones.
+        while self.cache_bytes() > bytes_max
+            && self.content_bytes() > bytes_max / 2
+            && self.evict_idle_content()
+        {}
         let cutoff_s = self.now_s().saturating_sub(CACHE_GC_INTERVAL.as_secs());
         let is_idle = |record: &Record| record.is_collectable() && record.last_used_s <= cutoff_s;
         for image in self.list_unused(is_idle) {
@@ -165,7 +173,7 @@ impl Images {
         Ok(())
     }
 
-    /// The unpacked size of the pulled images. A shared layer counts once.
+    /// The size of the pulled layers and the cached content. A shared layer counts once.
     fn cache_bytes(&self) -> u64 {
         let layers: BTreeSet<Digest> = self
             .index()
@@ -173,7 +181,9 @@ impl Images {
             .filter(|record| record.is_collectable())
             .flat_map(|record| record.layers.iter().cloned())
             .collect();
-        layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum()
+        let unpacked = layers.iter().filter(|layer| !self.layers().is_lazy(layer));
+        self.content_bytes()
+            + unpacked.filter_map(|layer| self.layers().size_bytes(layer)).sum::<u64>()
     }
 
     /// Makes room for `bytes`, or fails before anything is fetched.
@@ -212,10 +222,15 @@ impl Images {
                 if removed.images.is_empty() {
                     Err(Error::InUse(name_or_id.to_owned()))
                 } else {
-                    Ok(removed)
+                    Ok(self.remove_content(removed))
                 }
             }
         }
+    }
+
+    /// Also removes the cached content that no mounted layer has.
+    fn remove_content(&self, removed: Removed) -> Removed {
+        Removed { bytes: removed.bytes + self.evict_content(0, Retention::Idle(0)), ..removed }
     }
 
     /// Removes those of the images that are not in use, and the layers that are then unneeded.
@@ -244,6 +259,7 @@ impl Images {
         self.save(&index)?;
         let detached = self.layers().detach(&index.layers());
         drop(index);
+        self.sweep_lazy_layers();
         let to_error = Error::io("remove layers in", &self.settings().dir);
         removed.bytes = detached.and_then(|old| self.layers().remove(old)).map_err(to_error)?;
         Ok(removed)

@@ -93,7 +93,9 @@ impl Images {
         let list = move || {
             let snapshots: Vec<Record> =
                 store.index().all().filter(|record| record.snapshot.is_some()).cloned().collect();
-            let intact = snapshots.into_iter().filter(|record| store.is_intact(record));
+            let intact = snapshots
+                .into_iter()
+                .filter(|record| record.lazy.is_none() && store.is_intact(record));
             Ok(intact.filter_map(|record| Some(record.snapshot?.uid)).collect())
         };
         self.run_blocking("snapshot-list", list).await
@@ -235,6 +237,7 @@ impl Images {
             source: Source::Import,
             verified: Default::default(),
             snapshot: None,
+            lazy: None,
         })
     }
 

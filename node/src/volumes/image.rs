@@ -11,7 +11,7 @@ use std::{
 
 use boss_base::files::create_private_directory;
 use boss_proto::{ids::Uid, image::Digest};
-use boss_sandbox::proc_stat::boot_id;
+use boss_sandbox::{container::lazy_layers::overlay_options, proc_stat::boot_id};
 use rustix::mount::{MountFlags, mount};
 
 use super::{Medium, Volumes, empty::is_mounted, removal};
@@ -81,11 +81,14 @@ impl ImageVolume {
         // writable. It then needs at least two lower directories.
         let empty = self.dir.join("empty");
         create_private_directory(&empty)?;
+        // Data-only layers count too, and only the lowest directory can refer to them.
+        let extra = overlay_options(layers);
+        let empty = Some(&empty).filter(|_| !extra.starts_with("::"));
         let dirs: Vec<File> =
-            layers.iter().rev().chain([&empty]).map(File::open).collect::<io::Result<_>>()?;
+            layers.iter().rev().chain(empty).map(File::open).collect::<io::Result<_>>()?;
         let paths: Vec<String> =
             dirs.iter().map(|dir| format!("/proc/self/fd/{}", dir.as_raw_fd())).collect();
-        let options = format!("lowerdir={}", paths.join(":"));
+        let options = format!("lowerdir={}{extra}", paths.join(":"));
         if options.len() > OPTIONS_BYTES_MAX {
             return Err(io::Error::other("the image has too many layers"));
         }

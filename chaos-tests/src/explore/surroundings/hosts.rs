@@ -105,6 +105,7 @@ impl Host {
     pub(in crate::explore) fn replace_disk(&self) -> io::Result<()> {
         run_dir::remove_sandbox_cgroups(&self.disk);
         run_dir::remove_networks_of(&self.disk);
+        run_dir::remove_image_mounts_of(&self.disk);
         run(Command::new("umount").arg("--lazy").arg(&self.disk))?;
         self.mount_disk()
     }

@@ -211,6 +211,12 @@ fn node_problems(node: &v1::Node) -> Vec<Finding> {
         let fix = format!("{run_doctor}; if it is permanently lost, bossctl delete node {name}");
         problems.push(check.error(format!("{name} is not Ready"), fix));
     }
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+    if let Some(condition) = conditions.find(|condition| condition.r#type == "LazyImageLoading") {
+        let message = format!("{name} pulls whole image layers: {}", condition.message);
+        let fix = "fix that and restart its agent, or set images.lazy = false in its node.toml";
+        problems.push(check.warning(message, fix));
+    }
     for condition in boss_gateway::health::node_faults(node) {
         let message = format!("{name} has {}: {}", condition.r#type, condition.message);
         let fix = match (Pressure::told_by(condition), condition.reason.as_str()) {

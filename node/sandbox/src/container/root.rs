@@ -309,6 +309,7 @@ pub(super) fn mount_overlay(
     let names =
         read_only_upper.into_iter().chain(&layers).map(|layer| layer.as_raw_fd().to_string());
     let mut options = format!("lowerdir={}", names.collect::<Vec<_>>().join(":"));
+    options.push_str(&super::lazy_layers::overlay_options(&root.layers));
     if upper_layer == UpperLayer::Writable {
         let upper = upper.as_raw_fd();
         let work = work.as_raw_fd();

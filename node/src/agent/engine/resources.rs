@@ -5,12 +5,13 @@ mod directory;
 mod etc_files;
 mod image_volumes;
 mod images;
+mod lazy_images;
 mod pull_progress;
 mod snapshots;
 mod wake;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -46,6 +47,8 @@ pub struct PodResources {
     pub(super) builds: Option<Arc<Builds>>,
     sandboxes: Arc<Mutex<BTreeMap<SandboxId, Allocation>>>,
     volume_images: Arc<Mutex<VolumeImages>>,
+    /// The pods of workloads, whose images are fetched completely.
+    workloads: Arc<Mutex<BTreeSet<Uid>>>,
 }
 
 /// The resources of one sandbox.
@@ -78,6 +81,7 @@ impl PodResources {
             builds: None,
             sandboxes: Arc::default(),
             volume_images: Arc::default(),
+            workloads: Arc::default(),
         }
     }
 
@@ -175,6 +179,7 @@ impl PodResources {
 
     /// Passes the current object of a pod, or its deletion, to the pod's network.
     pub(crate) fn set_desired(&self, uid: &Uid, pod: Option<&Arc<boss_proto::v1::Pod>>) {
+        self.track_workload(uid, pod.map(|pod| &**pod));
         if let Some(networks) = &self.networks {
             networks.set_desired(uid, pod);
         }

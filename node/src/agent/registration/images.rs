@@ -1,6 +1,9 @@
-//! Builds the list of images in the Node status. Pure: no I/O.
+//! Builds what the Node status says about images. Pure: no I/O.
 
-use boss_proto::{quantity::Bytes, v1::NodeImage};
+use boss_proto::{
+    quantity::Bytes,
+    v1::{Condition, NodeImage},
+};
 use prost::Message;
 
 use crate::artifacts::Image;
@@ -36,6 +39,26 @@ pub(crate) fn select_reported(images: &[Image]) -> Vec<NodeImage> {
     });
     selected.sort_by(|a, b| a.digest.cmp(&b.digest));
     selected
+}
+
+/// Reports why the node cannot load images on demand. A node that can has no such condition.
+pub(super) fn write_condition(
+    conditions: &mut Vec<Condition>,
+    problem: Option<String>,
+    now_seconds: i64,
+) {
+    const TYPE: &str = "LazyImageLoading";
+    conditions.retain(|old| old.r#type != TYPE || Some(&old.message) == problem.as_ref());
+    if let Some(message) = problem.filter(|_| conditions.iter().all(|old| old.r#type != TYPE)) {
+        conditions.push(Condition {
+            r#type: TYPE.to_owned(),
+            status: "False".to_owned(),
+            reason: "Unsupported".to_owned(),
+            message,
+            last_transition_time: Some(pbjson_types::Timestamp { seconds: now_seconds, nanos: 0 }),
+            ..Condition::default()
+        });
+    }
 }
 
 /// Converts an image and truncates its names. Tags come before digests, since pods mostly use tags.

@@ -25,7 +25,7 @@ use crate::artifacts::{
     unpack::{ArchiveAssembler, Ownership, Split, Unpacked, remove_tree, unpack},
 };
 
-const ARCHIVE: &str = "archive.json";
+pub(super) const ARCHIVE: &str = "archive.json";
 pub(super) const RECORD: &str = "archive.zst";
 /// The file with the digest of the copy of a layer that has no archive of its own.
 const COPY: &str = "copy";
@@ -51,6 +51,10 @@ pub(in crate::artifacts) struct Staged {
 }
 
 impl Staged {
+    pub(in crate::artifacts) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Moves the file at `path`, which must be on the store's file system, in as the plain file.
     pub(in crate::artifacts) fn take_file(&self, path: &Path) -> Result<(), Error> {
         fs::rename(path, self.dir.join("fs").join(FILE)).map_err(Error::io("store", path))
@@ -101,6 +105,10 @@ impl Drop for Staged {
 }
 
 impl Archive {
+    pub(super) fn read(layer: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(layer.join(ARCHIVE)).ok()?).ok()
+    }
+
     pub(super) fn write(&self, layer: &Path) -> Result<(), Error> {
         let file = layer.join(ARCHIVE);
         let written = serde_json::to_vec(self).map_err(io::Error::other);
@@ -112,7 +120,7 @@ impl Layers {
     /// The archive of the layer or file with this name; `None` if it is absent or cannot be
     /// reproduced.
     pub(in crate::artifacts) fn archive(&self, name: &Digest) -> Option<Archive> {
-        serde_json::from_slice(&fs::read(self.layer_dir(name).join(ARCHIVE)).ok()?).ok()
+        Archive::read(&self.metadata_dir(name))
     }
 
     /// Opens the bytes of a layer or file, without verifying them.
@@ -121,7 +129,25 @@ impl Layers {
         name: &Digest,
         is_file: bool,
     ) -> io::Result<Box<dyn Read>> {
-        open(&self.layer_dir(name), is_file)
+        let mounted = self.only_lazy(name).map(|lazy| lazy.mount_point.clone());
+        open(&mounted.unwrap_or_else(|| self.layer_dir(name)), is_file)
+    }
+
+    /// Unpacks a mounted lazy layer under its own name. Blocks.
+    pub(in crate::artifacts) fn unpack_lazy(&self, name: &Digest) -> Result<(), Error> {
+        let Some(archive) = self.archive(name) else {
+            let files = self.fs_dir(name);
+            let staged = self.stage_copy(
+                &files,
+                None,
+                &BTreeSet::new(),
+                self.bytes_max,
+                CancellationToken::new(),
+            )?;
+            return self.commit_staged(name, &staged);
+        };
+        let source = self.read(name, false).map_err(Error::io("read", &self.dir))?;
+        self.add_as(name, &archive.digest, source, Budget::new(self.bytes_max))
     }
 
     /// The path of a plain file.
@@ -136,12 +162,12 @@ impl Layers {
 
     /// The digest of the copy that was made of a layer without an archive.
     pub(in crate::artifacts) fn copy_of(&self, name: &Digest) -> Option<Digest> {
-        fs::read_to_string(self.layer_dir(name).join(COPY)).ok()?.parse().ok()
+        fs::read_to_string(self.metadata_dir(name).join(COPY)).ok()?.parse().ok()
     }
 
     pub(in crate::artifacts) fn record_copy(&self, name: &Digest, copy: &Digest) {
         // If this fails, the layer is just copied again.
-        let _ = fs::write(self.layer_dir(name).join(COPY), copy.as_str());
+        let _ = fs::write(self.metadata_dir(name).join(COPY), copy.as_str());
     }
 
     /// Writes a layer or a file again from its own bytes, if they still have their digest. After a
@@ -159,6 +185,22 @@ impl Layers {
         }
         remove_tree(&self.layer_dir(name)).map_err(Error::io("remove", &self.dir))?;
         self.commit_staged(name, &staged)
+    }
+
+    /// Whether the layer was unpacked, and not derived from others.
+    pub(in crate::artifacts) fn is_from_archive(&self, name: &Digest) -> bool {
+        self.layer_dir(name).join(RECORD).exists()
+    }
+
+    /// Unpacks and verifies a layer without adding it to the store. Blocks.
+    pub(in crate::artifacts) fn stage_layer(
+        &self,
+        layer: &Digest,
+        packed: impl Read,
+    ) -> Result<Staged, Error> {
+        let staged = self.stage(false)?;
+        self.unpack(layer, packed, Budget::new(self.bytes_max), &staged.dir)?;
+        Ok(staged)
     }
 
     /// Creates an empty staging directory for a plain file.
@@ -250,7 +292,7 @@ impl Layers {
         Ok(staged)
     }
 
-    fn layer_dir(&self, name: &Digest) -> PathBuf {
+    pub(in crate::artifacts) fn layer_dir(&self, name: &Digest) -> PathBuf {
         self.layers_dir().join(digest::file_name(name))
     }
 }

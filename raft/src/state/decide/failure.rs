@@ -9,7 +9,7 @@ use boss_proto::{
 
 use crate::state::{
     registry::Registry,
-    version::{POD_LIFETIMES, SANDBOX_API},
+    version::{POD_LIFETIMES, QUEUES, SANDBOX_API},
 };
 
 /// Sets both fields on a pod. Other objects are unchanged.
@@ -18,7 +18,9 @@ pub(super) fn derive(registry: &Registry, object: &mut Object) {
     if let Some(Body::Pod(pod)) = &mut object.body
         && registry.apply_version() >= POD_LIFETIMES
     {
-        let failure = InfrastructureFailure::derive(pod, registry.object_time_ms());
+        let failure = InfrastructureFailure::of_image(pod)
+            .filter(|_| registry.apply_version() >= QUEUES)
+            .or_else(|| InfrastructureFailure::derive(pod, registry.object_time_ms()));
         if let Some(status) = &mut pod.status {
             status.infrastructure_failure =
                 failure.map(|failure| failure.to_string()).unwrap_or_default();

@@ -234,6 +234,9 @@ fn exit_of(pod: &v1::Pod) -> Option<Result<(), Failure>> {
         (_, PodPhase::Failed) if cause == Some(InfrastructureFailure::SandboxLost) => {
             return Some(Err(Failure::interrupted("the node has lost the step's sandbox")));
         }
+        (_, PodPhase::Failed) if cause == Some(InfrastructureFailure::ImageUnavailable) => {
+            return Some(Err(Failure::transient(INPUT_UNAVAILABLE, detail)));
+        }
         (_, PodPhase::Failed) if cause == Some(InfrastructureFailure::Evicted) => {
             format!("the step was evicted ({detail}): make it use less, or raise the limit")
         }

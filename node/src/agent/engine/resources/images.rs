@@ -1,6 +1,10 @@
 //! Finds or pulls the image of a container, by its pull policy.
 
-use boss_proto::{image::copy_name, intent::Reason, snapshots};
+use boss_proto::{
+    image::copy_name,
+    intent::{Reason, SandboxClass},
+    snapshots,
+};
 use boss_sandbox::{SandboxId, Spec, container::Container};
 
 use super::{
@@ -48,7 +52,7 @@ impl PodResources {
     ) -> Result<Image, Error> {
         let _span = boss_trace::Span::start("sandbox.image");
         let pinned_digest = restart_digest(store, spec, &container.image);
-        let guard = match pinned_digest.as_ref().and_then(|digest| self.images.hold(digest)) {
+        let mut guard = match pinned_digest.as_ref().and_then(|digest| self.images.hold(digest)) {
             Some(guard) => guard,
             None => {
                 let pinned = pinned_digest.as_ref();
@@ -70,6 +74,17 @@ impl PodResources {
         if snapshots::name_of(&container.image).is_some() && expands_holes(store, &guard) {
             let reserved = Box::pin(self.images.reserve_for_holes(&guard.digest)).await;
             reserved.map_err(|error| Error::Waiting(pull_failure_reason(&error)))?;
+        }
+        self.pin_for_workload(&spec.id.pod_uid(), &mut guard);
+        // Docker gets a copy of all files, and the agent itself reads modules and boot disks.
+        let provider = store.description();
+        if provider.class() == SandboxClass::Wasm
+            || provider.name() == "docker"
+            || container.boot_disk.is_some()
+        {
+            self.images.pin_content(&mut guard);
+            let completed = Box::pin(self.images.complete_image(&guard)).await;
+            completed.map_err(|error| Error::Waiting(pull_failure_reason(&error)))?;
         }
         let image = Image::clone(&guard);
         self.update(spec, |allocation| {

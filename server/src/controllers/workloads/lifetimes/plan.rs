@@ -112,6 +112,7 @@ fn recovery_action(
     let failure = InfrastructureFailure::of(pod).filter(|failure| match failure {
         InfrastructureFailure::NodeLost
         | InfrastructureFailure::SandboxLost
+        | InfrastructureFailure::ImageUnavailable
         | InfrastructureFailure::Evicted => true,
         InfrastructureFailure::OutOfMemory | InfrastructureFailure::Expired => false,
     })?;

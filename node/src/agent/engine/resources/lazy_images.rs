@@ -1,0 +1,62 @@
+//! Relates pods to their lazily loaded images: which must be complete, and whose reads have failed.
+
+use std::{collections::BTreeMap, sync::PoisonError};
+
+use boss_proto::{ids::Uid, v1};
+use tokio::sync::mpsc;
+
+use super::PodResources;
+use crate::artifacts::{ImageGuard, ReadFailure};
+
+const WORKLOAD_KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
+
+impl PodResources {
+    /// Records whether a workload owns the pod, and then pins the images that it has already.
+    pub(super) fn track_workload(&self, uid: &Uid, pod: Option<&v1::Pod>) {
+        let metadata = pod.and_then(|pod| pod.metadata.as_ref());
+        let mut owners = metadata.iter().flat_map(|metadata| &metadata.owner_references);
+        let mut workloads = self.workloads.lock().unwrap_or_else(PoisonError::into_inner);
+        if !owners.any(|owner| owner.controller && WORKLOAD_KINDS.contains(&&*owner.kind)) {
+            workloads.remove(uid);
+        } else if workloads.insert(uid.clone()) {
+            let mut sandboxes = self.lock();
+            let own = sandboxes.iter_mut().filter(|(id, _)| id.uid == uid.as_str());
+            own.filter_map(|(_, allocation)| allocation.image.as_mut())
+                .for_each(|image| self.images.pin_content(image));
+        }
+    }
+
+    /// Pins the image of a workload's container. Image volumes stay lazy: a data set may exceed the disk.
+    pub(super) fn pin_for_workload(&self, uid: &Uid, image: &mut ImageGuard) {
+        if self.workloads.lock().unwrap_or_else(PoisonError::into_inner).contains(uid) {
+            self.images.pin_content(image);
+        }
+    }
+
+    pub(crate) fn read_failures(&self) -> mpsc::UnboundedReceiver<ReadFailure> {
+        self.images.read_failures()
+    }
+
+    /// Returns the pod whose read has failed, with the name of its image. If the reader is unknown,
+    /// returns all pods that have the content.
+    pub(crate) fn readers(&self, failure: &ReadFailure) -> BTreeMap<Uid, String> {
+        let mut pods = BTreeMap::new();
+        let mut check = |uid: Uid, image: &ImageGuard| {
+            if failure.affects(image) {
+                let name = image.names.iter().min_by_key(|name| name.contains('@')).cloned();
+                pods.insert(uid, name.unwrap_or_else(|| image.digest.to_string()));
+            }
+        };
+        for (id, allocation) in self.lock().iter() {
+            allocation.image.iter().for_each(|image| check(id.pod_uid(), image));
+        }
+        for (uid, images) in self.lock_volume_images().iter() {
+            images.values().for_each(|image| check(uid.clone(), image));
+        }
+        let is_reader = |uid: &Uid| failure.cgroups.contains(uid.as_str());
+        if pods.keys().any(is_reader) {
+            pods.retain(|uid, _| is_reader(uid));
+        }
+        pods
+    }
+}

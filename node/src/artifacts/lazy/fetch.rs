@@ -1,0 +1,187 @@
+//! Fetches chunks of lazy layers into the cache. Concurrent callers share the transfer of each chunk.
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    sync::{Arc, LazyLock},
+};
+
+use boss_base::metric_definitions::node::IMAGE_FETCHED_BYTES;
+use boss_chunks::Key;
+use boss_imagefs::{Chunk, Device};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::watch;
+
+use super::lock;
+use crate::artifacts::{Error, Images, index::Record, indexed::Remote, layers::LazyLayer};
+
+/// A read may have to wait for the whole batch that has its chunk.
+const BATCH_BYTES: u64 = 2 << 20;
+const BATCH_CHUNKS_MAX: usize = 128;
+const CONCURRENT_BATCHES: usize = 4;
+/// The number of images through which a shared layer is requested. Each can take a minute to fail.
+const REMOTES_MAX: usize = 2;
+/// The ids of an image's chunks do not depend on the secret.
+static IMAGE_KEY: LazyLock<Key> = LazyLock::new(|| Key::for_images(&[]));
+
+/// The chunks that are being fetched. A transfer sends its error, or closes the channel.
+pub(super) type InFlight = HashMap<Chunk, watch::Receiver<Option<Error>>>;
+
+/// The reason for a fetch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Read,
+    Prefetch,
+    Completion,
+}
+
+/// Keeps others from fetching these chunks until it is dropped.
+struct Claim<'a> {
+    store: &'a Images,
+    chunks: Vec<Chunk>,
+    error: watch::Sender<Option<Error>>,
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut fetching = lock(&self.store.lazy().fetching);
+        self.chunks.iter().for_each(|chunk| drop(fetching.remove(chunk)));
+    }
+}
+
+impl Images {
+    /// Fetches those of the chunks that are not cached, roughly in order. They may be evicted again
+    /// at any time.
+    pub(super) async fn fetch_chunks(
+        &self,
+        layer: &LazyLayer,
+        device: &Arc<Device>,
+        chunks: Vec<usize>,
+        cause: Cause,
+    ) -> Result<(), Error> {
+        let mut chunks = chunks.into_iter();
+        let batches = std::iter::from_fn(move || {
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            while bytes < BATCH_BYTES
+                && batch.len() < BATCH_CHUNKS_MAX
+                && let Some(at) = chunks.next()
+            {
+                bytes += device.chunk(at).len;
+                batch.push(at);
+            }
+            (!batch.is_empty()).then(|| Box::pin(self.fetch_batch(layer, device, batch, cause)))
+        });
+        stream::iter(batches).buffer_unordered(CONCURRENT_BATCHES).try_collect().await
+    }
+
+    async fn fetch_batch(
+        &self,
+        layer: &LazyLayer,
+        device: &Arc<Device>,
+        mut chunks: Vec<usize>,
+        cause: Cause,
+    ) -> Result<(), Error> {
+        let mut claim = Claim { store: self, chunks: Vec::new(), error: watch::Sender::new(None) };
+        let mut others = Vec::new();
+        chunks.sort_unstable();
+        chunks.retain(|at| match lock(&self.lazy().fetching).entry(device.chunk(*at)) {
+            Entry::Occupied(other) => {
+                others.push(other.get().clone());
+                false
+            }
+            Entry::Vacant(entry) => {
+                claim.chunks.push(*entry.key());
+                entry.insert(claim.error.subscribe());
+                true
+            }
+        });
+        if let Err(error) = Box::pin(self.transfer_chunks(layer, device, chunks, cause)).await {
+            // Background work also fails for reasons that do not stop a read.
+            claim.error.send_replace((cause == Cause::Read).then(|| error.clone()));
+            return Err(error);
+        }
+        drop(claim);
+        for mut other in others {
+            let _ = other.changed().await;
+            other.borrow().clone().map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    async fn transfer_chunks(
+        &self,
+        layer: &LazyLayer,
+        device: &Arc<Device>,
+        chunks: Vec<usize>,
+        cause: Cause,
+    ) -> Result<(), Error> {
+        let (store, shared) = (self.clone(), Arc::clone(device));
+        let find = move || store.lazy().cache.missing(&shared, &chunks, &IMAGE_KEY);
+        let missing = tokio::task::spawn_blocking(find).await.map_err(|_| Error::ShuttingDown)?;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let hashes: Vec<[u8; 32]> = missing.iter().map(|at| device.chunk(*at).hash).collect();
+        let bytes: u64 = missing.iter().map(|at| device.chunk(*at).len).sum();
+        let room = Box::pin(self.make_cache_room(bytes)).await;
+        // A running sandbox may use the disk's reserve, as it does when it writes a file.
+        if cause != Cause::Read {
+            room?;
+        }
+        let mut data = self.read_unpacked(layer, device, &missing).await.ok_or(Error::ShuttingDown);
+        for remote in self.remotes_of(layer) {
+            if data.is_err() {
+                data = Box::pin(remote.fetch(&hashes)).await;
+            }
+        }
+        let data = data?;
+        let cause = match cause {
+            Cause::Read => "read",
+            Cause::Prefetch => "prefetch",
+            Cause::Completion => "completion",
+        };
+        metrics::counter!(IMAGE_FETCHED_BYTES, "cause" => cause).increment(bytes);
+        let (store, device) = (self.clone(), Arc::clone(device));
+        let write = move || store.lazy().cache.store(&device, &missing, &data);
+        let written = tokio::task::spawn_blocking(write).await.map_err(|_| Error::ShuttingDown)?;
+        written.map_err(Error::io("write", self.lazy().cache.dir()))
+    }
+
+    /// Reads chunks from this node's own copy of the layer, if it has an intact one.
+    async fn read_unpacked(
+        &self,
+        layer: &LazyLayer,
+        device: &Device,
+        chunks: &[usize],
+    ) -> Option<Vec<Vec<u8>>> {
+        let root = std::fs::File::open(self.layers().layer_dir(&layer.name).join("fs")).ok()?;
+        let layer = self.layers().lazy.get(&layer.name)?;
+        let chunks: Vec<Chunk> = chunks.iter().map(|at| device.chunk(*at)).collect();
+        let read = move |chunk: &Chunk| {
+            layer.read_unpacked(&root, chunk).filter(|data| IMAGE_KEY.chunk_id(data) == chunk.hash)
+        };
+        let read_all = move || chunks.iter().map(read).collect::<Option<Vec<_>>>();
+        tokio::task::spawn_blocking(read_all).await.ok()?
+    }
+
+    /// Returns the images through which to fetch a layer. Access is granted by image, not by hash.
+    fn remotes_of(&self, layer: &LazyLayer) -> Vec<Arc<Remote>> {
+        let mut remotes = lock(&layer.state).remotes.clone();
+        remotes.retain(|(image, _)| self.uses().is_in_use(image));
+        if remotes.is_empty() {
+            // Only a snapshot uses the layer.
+            let has_layer =
+                |record: &&Record| record.lazy.is_some() && record.layers.contains(&layer.name);
+            let latest = self
+                .index()
+                .all()
+                .filter(has_layer)
+                .max_by_key(|record| record.last_used_s)
+                .and_then(|record| record.lazy.clone());
+            remotes
+                .push((layer.name.clone(), self.remote(latest.as_ref().unwrap_or(&layer.subject))));
+            lock(&layer.state).remotes.extend(remotes.clone());
+        }
+        remotes.into_iter().rev().take(REMOTES_MAX).map(|(_, remote)| remote).collect()
+    }
+}
