@@ -46,6 +46,8 @@ async fn a_request_waits_through_a_failover_and_ends_with_its_timeout_or_lease()
         wait::holds(third.stderr().contains("position 2 in the queue: quota"), third.stderr())
     };
     cluster.wait("the position is shown", shows_position).await;
+    hibernation::assert_fails(&bossctl, "stop second", "it is queued").await;
+    hibernation::assert_fails(&bossctl, "extend second 1h", "it is queued").await;
     let table = bossctl.succeed(&["queue"]).await;
     assert!(table.contains("second") && table.contains("Quota"), "{table}");
     let stranger = cluster.user_client("stranger", 1);

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{
     Error, NotStartedReason, Sandbox, into_pod,
     lifetime::extended_expiry,
+    queue::check_admitted,
     stage::{Stage, has_failed_to_start, is_stopped},
     uid_of, version_of,
     wait::with_timeout,
@@ -77,6 +78,7 @@ impl Sandbox {
             if has_stopped(&pod) {
                 return Ok(());
             }
+            check_admitted(&pod)?;
             if grace_seconds.is_some_and(|grace| grace > GRACE_PERIOD_SECONDS_MAX) {
                 let reason =
                     format!("the grace period is limited to {GRACE_PERIOD_SECONDS_MAX} seconds");
@@ -172,6 +174,7 @@ impl Sandbox {
         let mut conflicts = 0;
         loop {
             let pod = self.pod().await?;
+            check_admitted(&pod)?;
             let now = Duration::from_millis(self.client.clock().unix_millis());
             let expiry = extended_expiry(&pod, now, remaining);
             let has_ended = PodPhase::of(&pod).is_terminal();

@@ -201,6 +201,16 @@ impl Sandbox {
     }
 }
 
+/// Fails for a queued pod, which has neither processes nor an expiry time yet.
+pub(super) fn check_admitted(pod: &v1::Pod) -> Result<(), Error> {
+    if !pod.spec.iter().any(queue::is_unadmitted) {
+        return Ok(());
+    }
+    let hint = "wait until it runs, or delete it".to_owned();
+    let detail = Detail { hint, ..Detail::new("it is queued, and its lifetime has not started") };
+    Err(Error::NotRunning(crate::Error::Precondition(detail)))
+}
+
 fn overloaded(reason: &str, message: String) -> Error {
     let hint = "see bossctl queue, and try again later".to_owned();
     let detail = Detail { reason: reason.to_owned(), hint, ..Detail::new(message) };

@@ -78,6 +78,19 @@ pub(super) fn awaits_resume(record: &Record) -> bool {
         }) == Some(true)
 }
 
+/// Returns the id of the one move with which a queued pod may resume on another node. A move changes
+/// inode numbers, so it needs a client that has asked for the pod.
+pub(super) fn resume_move_id(record: &Record) -> Option<String> {
+    let id = format!("queue{:x}", Rank::of(record).since_ms);
+    record.inspect_pod(|pod| {
+        let request = boss_proto::queue::request(pod)?;
+        let may_move = hibernation::is_hibernated(pod)
+            && (request.timeout_seconds > 0 || !request.lease_name.is_empty())
+            && hibernation::last_move(pod).is_none_or(|failed| failed.id != id);
+        may_move.then_some(id)
+    })
+}
+
 pub(super) fn is_hibernation_requested(record: &Record) -> bool {
     record.is_pod_matching(|pod| pod.uses_hibernation)
         && record.inspect_pod(|pod| Some(hibernation::is_requested(pod))) == Some(true)

@@ -21,7 +21,7 @@ use boss_raft::state::{
 
 use super::{
     NoFit,
-    order::{Operation, Rank, awaits_binding, awaits_resume},
+    order::{Operation, Rank, awaits_binding, awaits_resume, resume_move_id},
     pressures,
     queue::Signature,
     shares::{Shares, Tenant, WHOLE_CLUSTER},
@@ -40,7 +40,7 @@ fn waiting_pods(view: &View) -> BTreeMap<&str, Vec<&Arc<Record>>> {
     queues
 }
 
-/// Returns the queued pods that their quotas would admit if the nodes had room.
+/// Returns the queued pods that their quotas would admit, and that another node could take.
 pub(crate) fn lacking_nodes(view: &View) -> Vec<Arc<Record>> {
     let mut quotas = QuotaForecast::new(view);
     let mut lacking = Vec::new();
@@ -50,7 +50,9 @@ pub(crate) fn lacking_nodes(view: &View) -> Vec<Arc<Record>> {
                 break;
             }
             quotas.admit(pod);
-            lacking.push(pod.clone());
+            if pod.bound_to().is_none() || resume_move_id(pod).is_some() {
+                lacking.push(pod.clone());
+            }
         }
     }
     lacking
@@ -178,7 +180,7 @@ fn explain(view: &View, pod: &Record) -> (&'static str, String) {
     match rejected.collect() {
         Some(rejected) => ("Nodes", NoFit { rejected }.message()),
         None => {
-            let message = "its requests fit: it waits for earlier pods, for memory that is in use, or for what bossctl why shows";
+            let message = "its requests fit: it waits for earlier pods, unless bossctl why finds that no node fits";
             ("Turn", message.to_owned())
         }
     }

@@ -87,10 +87,12 @@ async fn run(
             pods.wait_for(|pods| pods.holding.len() < places).await?;
             let free_at = Instant::now();
             pods.wait_for(|pods| pods.holding.len() == places).await?;
-            Ok::<_, Failure>((free_at, free_at.elapsed()))
+            Ok::<_, Failure>(free_at.elapsed())
         };
         let oldest = pods.take_oldest(1);
-        let ((), (free_at, elapsed)) =
+        // A watch can deliver both events together, so a single sample counts from the request.
+        let deleted_at = Instant::now();
+        let ((), elapsed) =
             tokio::try_join!(Box::pin(delete(client, oldest)), Box::pin(free_and_bind(&mut pods)))?;
         until_bound.push(elapsed);
         pods.wait_for(|pods| pods.started == places + freed).await?;
@@ -98,8 +100,8 @@ async fn run(
             return Err("the first free place did not go to the second team".into());
         } else if freed == 1 {
             report(&format!(
-                "a free place, until the second team's first pod runs: {:.1?}",
-                free_at.elapsed()
+                "a delete request, until the second team's first pod runs: {:.1?}",
+                deleted_at.elapsed()
             ));
         }
     }

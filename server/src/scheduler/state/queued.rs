@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use boss_proto::{
-    hibernation,
     ids::NodeName,
     intent::{Pressure, Reason},
     queue,
@@ -20,7 +19,7 @@ use crate::scheduler::{
     blocked::Blocker,
     cluster::priority_of,
     find_placement, moves,
-    order::{Operation, Rank},
+    order::{Operation, Rank, resume_move_id},
     place,
     preempt::may_reclaim,
     queue::QueuedPod,
@@ -189,13 +188,9 @@ impl SchedulerState {
             self.cluster.reserve(record.clone(), node, provider);
             return Some(Attempt::Decide(Decision::Resume));
         }
-        let request = queue::request(pod)?;
-        let id = format!("queue{:x}", Rank::of(record).since_ms);
-        // A move changes inode numbers, so it needs a client that has asked for the pod.
-        let may_move = hibernation::is_hibernated(pod)
-            && (request.timeout_seconds > 0 || !request.lease_name.is_empty())
-            && hibernation::last_move(pod).is_none_or(|failed| failed.id != id);
-        if may_move && let Some(target) = moves::choose_fallback(&mut self.cluster, record) {
+        if let Some(id) = resume_move_id(record)
+            && let Some(target) = moves::choose_fallback(&mut self.cluster, record)
+        {
             self.cluster.reserve(record.clone(), target.clone(), provider);
             return Some(Attempt::Decide(Decision::Move { id, target }));
         }

@@ -255,6 +255,25 @@ fn only_borrowed_capacity_of_pods_that_allow_it_is_reclaimed_and_only_up_to_the_
     }
 }
 
+#[test]
+fn a_reclaimed_pod_asks_for_a_new_node_only_if_a_client_waits_for_it() {
+    let mut cluster = Simulation::new(1, [""; 2], "");
+    cluster.request("a1", 1);
+    let record = |cluster: &Simulation| cluster.registry.get(&key("a1")).unwrap().clone();
+    cluster.write(requests::reclaim(&record(&cluster)));
+    let mut pod = cluster.pod("a1");
+    let status = pod.status.as_mut().unwrap();
+    (status.sandbox_state, status.observed_generation) = ("Hibernated".into(), 2);
+    cluster.write(Write::status(&record(&cluster), pod));
+    for (timeout_seconds, expected) in [(0, 0), (60, 1)] {
+        let mut pod = cluster.pod("a1");
+        pod.spec.as_mut().unwrap().queue.as_mut().unwrap().timeout_seconds = timeout_seconds;
+        cluster.write(Write::update(&record(&cluster), pod));
+        let lacking = crate::scheduler::waiting::lacking_nodes(&cluster.registry.view());
+        assert_eq!(lacking.len(), expected);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
