@@ -14,6 +14,7 @@ use std::{
 
 use boss_proto::{
     ids::NodeName,
+    key::Key,
     kind::Kind,
     node_groups::normalize,
     v1::{NodeGroupStatus, PodSpec},
@@ -24,7 +25,13 @@ use boss_raft::state::{
 };
 
 use self::group::Group;
+pub(crate) use self::members::finish_start;
 use super::Cluster;
+use crate::admission::SYSTEM_NAMESPACE;
+
+/// Marks a new node that is cordoned until the pods of DaemonSets are bound. The waiting pods would
+/// otherwise take all its room. It is a label, because agents may not set those of Boss.
+pub(crate) const STARTING_LABEL: &str = "boss.dev/starting";
 
 /// The planner's state during one leader term.
 #[derive(Debug)]
@@ -58,7 +65,9 @@ impl Planner {
         random: &dyn Fn() -> u64,
     ) -> ScalingPlan {
         let mut groups: Vec<Group> = groups(view).collect();
-        groups.sort_by_key(|group| Reverse(group.spec.priority));
+        groups.sort_by_key(|group| {
+            Reverse((has_autoscaler(view, &group.record), group.spec.priority))
+        });
         for group in &mut groups {
             members::observe(group, view, self.started_ms, now_ms);
         }
@@ -66,6 +75,9 @@ impl Planner {
         let since_ms = &mut self.surplus_since_ms;
         let avoided = scale_in::plan(view, &mut cluster, &mut groups, needed, since_ms, now_ms);
         let statuses = groups.into_iter().map(|Group { record, mut status, .. }| {
+            if !has_autoscaler(view, &record) {
+                status.message = "no autoscaler is running: see bossctl node autoscale".to_owned();
+            }
             normalize(&mut status);
             (record, status)
         });
@@ -83,6 +95,12 @@ pub(crate) fn could_fit(view: &View, pod: &PodSpec) -> bool {
             is_eligible(pod, &node)
         }
     })
+}
+
+/// Whether `bossctl node autoscale` holds the group's lease.
+fn has_autoscaler(view: &View, group: &Record) -> bool {
+    let name = format!("node-group-{}", group.key.name);
+    view.get(&Key::new(Kind::Lease, SYSTEM_NAMESPACE, name)).is_some()
 }
 
 fn groups(view: &View) -> impl Iterator<Item = Group> {

@@ -153,3 +153,35 @@ async fn a_drain_with_a_deadline_saves_what_it_can_and_lists_the_rest() {
     assert_continues(&small, &readings[0]).await;
     assert_continues(&large, &readings[1]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn daemons_get_their_room_first_and_a_group_without_an_autoscaler_is_passed_over() {
+    let cluster = Cluster::start(Spec::default()).await;
+    let bossctl = Bossctl::of(&cluster);
+    let node = cluster.admin().get::<v1::Node>("", "node-1").await.unwrap();
+    let pod = |cpu: &str| {
+        format!(
+            "spec: {{sandboxClass: process, nodeSelector: {{tier: spot}}, containers: \
+             [{{name: main, command: [sleep, '600'], resources: {{requests: {{cpu: '{cpu}'}}}}}}]}}"
+        )
+    };
+    let daemons = format!(
+        "kind: DaemonSet\nmetadata: {{name: logs}}\nspec: {{selector: {{matchLabels: {{app: logs}}}}, \
+         template: {{metadata: {{labels: {{app: logs}}}}, {}}}}}",
+        pod("100m")
+    );
+    let all_cpus = node.status.unwrap().allocatable.unwrap().cpu;
+    let large = format!("kind: Pod\nmetadata: {{name: large}}\n{}", pod(&all_cpus));
+    let unattended = "kind: NodeGroup\nmetadata: {name: other}\nspec: {max: 1, priority: 1, labels: {tier: spot}}";
+    apply(&bossctl, &[&daemons, &large, unattended]).await;
+    apply_group(&cluster, "max: 1, labels: {tier: spot}").await;
+    let nodes = LocalNodes::new(&cluster, "workers", "");
+    let _autoscaler = nodes.start(&[]);
+    let name =
+        wait_for(&cluster, &nodes, "a node joins", has_ready_node).await.nodes.remove(0).name;
+    assert!(
+        bossctl.succeed(&["get", "pods", "-l", "app=logs", "-o", "wide"]).await.contains(&name)
+    );
+    cluster.wait_for_phase("large", "Pending").await;
+    assert!(bossctl.succeed(&["describe", "nodegroup", "other"]).await.contains("no autoscaler"));
+}

@@ -148,6 +148,9 @@ impl Evacuation<'_> {
         let claims = pod.spec.iter().flat_map(boss_proto::references::claims);
         let claims =
             claims.map(|name| Key::new(Kind::PersistentVolumeClaim, &*key.namespace, name));
+        // A claim that several pods share needs only one snapshot.
+        let claims = claims.filter(|claim| !self.notes.borrow().contains_key(claim));
+        let claims = claims.inspect(|claim| self.note(claim, format!("pod {} uses it", key.name)));
         tokio::join!(files, join_all(claims.map(|claim| self.snapshot_claim(claim))));
     }
 

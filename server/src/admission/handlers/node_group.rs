@@ -11,7 +11,10 @@ use boss_proto::{
 use boss_raft::state::feasible::HOSTNAME_LABEL;
 
 use super::{Handler, Request};
-use crate::admission::{Report, validate::node};
+use crate::{
+    admission::{Report, validate::node},
+    scheduler::node_groups::STARTING_LABEL,
+};
 
 impl Handler for NodeGroup {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
@@ -69,7 +72,11 @@ pub(super) fn apply_to_new_node(node: &mut Node, request: &Request<'_>) {
     let labels = &mut node.metadata.get_or_insert_default().labels;
     labels.extend(group.labels.clone());
     labels.insert(LABEL.to_owned(), name.clone());
+    let phase = MemberPhase::of(member);
+    let has_daemons = request.context.view.list(Kind::DaemonSet, None).next().is_some();
+    let is_starting = has_daemons && phase == Some(MemberPhase::Joining);
+    labels.extend(is_starting.then(|| (STARTING_LABEL.to_owned(), "true".to_owned())));
     let spec = node.spec.get_or_insert_default();
     spec.taints.clone_from(&group.taints);
-    spec.unschedulable |= MemberPhase::of(member) == Some(MemberPhase::Removing);
+    spec.unschedulable |= is_starting || phase == Some(MemberPhase::Removing);
 }

@@ -25,7 +25,7 @@ use crate::{
     scan::hand_off_if,
     scheduler::{
         Cluster,
-        node_groups::{Planner, ScalingPlan},
+        node_groups::{Planner, ScalingPlan, finish_start},
         place_on_create::PlaceOnCreate,
     },
 };
@@ -95,7 +95,10 @@ impl Controller for NodeGroups {
             }
         }
         for record in view.list(Kind::Node, None) {
-            if let Some(write) = update_taint(record, &plan.avoided) {
+            let opened =
+                record.node().and_then(|node| finish_start(&view, node, self.clock.unix_millis()));
+            let write = opened.map(|node| Write::update(record, node));
+            if let Some(write) = write.or_else(|| update_taint(record, &plan.avoided)) {
                 keys.push(record.key.clone());
                 writes.push(write);
             }

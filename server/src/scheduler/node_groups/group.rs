@@ -9,7 +9,7 @@ use boss_proto::{
     object::Resource,
     v1::{
         Condition, DaemonSet, Node, NodeGroup, NodeGroupSpec, NodeGroupStatus, NodeSpec,
-        NodeStatus, ObjectMeta,
+        NodeStatus, ObjectMeta, PodSpec,
     },
 };
 use boss_raft::state::{
@@ -88,13 +88,19 @@ impl Group {
             }),
             ..Node::default()
         };
-        let daemons = view.list(Kind::DaemonSet, None).filter_map(|record| {
-            DaemonSet::from_object(&record.object)?.spec.as_ref()?.template.as_ref()?.spec.as_ref()
-        });
-        let free = daemons
-            .filter(|pod| is_eligible(pod, &node))
+        let declared = daemon_templates(view, &node)
             .map(ResourceAmounts::requested)
-            .fold(allocatable(&node), ResourceAmounts::minus);
+            .fold(ResourceAmounts::default(), ResourceAmounts::plus);
+        // Admission may add requests that the templates lack.
+        let newest = self.names(&[MemberPhase::Ready, MemberPhase::Unneeded]).last();
+        let pods = newest.iter().flat_map(|name| view.pods_on_node(name));
+        let actual = pods
+            .filter(|pod| is_daemon(pod))
+            .filter_map(|pod| {
+                pod.inspect_pod(|pod| pod.spec.as_ref().map(ResourceAmounts::requested))
+            })
+            .fold(ResourceAmounts::default(), ResourceAmounts::plus);
+        let free = allocatable(&node).minus(declared).minus(actual.minus(declared));
         if let Some(list) = &mut node.status.get_or_insert_default().allocatable {
             list.cpu = format!("{}m", free.cpu_millis);
             list.memory = free.memory.to_string();
@@ -102,6 +108,23 @@ impl Group {
         }
         node
     }
+}
+
+/// Returns the pod templates of the DaemonSets that select the node.
+pub(super) fn daemon_templates<'a>(
+    view: &'a View,
+    node: &'a Node,
+) -> impl Iterator<Item = &'a PodSpec> {
+    let all = view.list(Kind::DaemonSet, None).filter_map(|record| {
+        DaemonSet::from_object(&record.object)?.spec.as_ref()?.template.as_ref()?.spec.as_ref()
+    });
+    all.filter(move |pod| is_eligible(pod, node))
+}
+
+pub(super) fn is_daemon(record: &Record) -> bool {
+    record.is_pod_matching(|pod| {
+        pod.controller.iter().any(|owner| owner.kind == Some(Kind::DaemonSet))
+    })
 }
 
 pub(super) fn allocatable(node: &Node) -> ResourceAmounts {

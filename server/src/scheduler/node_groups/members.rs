@@ -20,11 +20,17 @@ use boss_raft::state::{
     feasible::{HOSTNAME_LABEL, is_cordoned},
 };
 
-use super::{group::Group, scale_in};
+use super::{
+    STARTING_LABEL,
+    group::{Group, daemon_templates, is_daemon},
+    scale_in,
+};
 use crate::scheduler::state::is_ready;
 
 /// How long an agent has to register again after its Node was deleted.
 const REGISTRATION_SECONDS: u32 = 60;
+/// How long a new node waits for the pods of DaemonSets.
+const STARTING_MS_MAX: u64 = 15_000;
 
 pub(super) fn observe(group: &mut Group, view: &View, started_ms: u64, now_ms: u64) {
     follow_labels(group, view, now_ms);
@@ -122,11 +128,32 @@ pub(super) fn find_node<'v>(view: &'v View, name: &str) -> Option<&'v Node> {
     view.get(&Key::cluster(Kind::Node, name))?.node()
 }
 
-/// Whether the node is Ready, and its agent has reported its resources.
+/// Whether the node is Ready, has started, and has reported its resources.
 fn is_up(node: &Node) -> bool {
-    is_ready(node.status.as_ref().filter(|status| status.allocatable.is_some()))
+    !is_starting(node)
+        && is_ready(node.status.as_ref().filter(|status| status.allocatable.is_some()))
 }
 
 pub(super) fn accepts_pods(node: &Node) -> bool {
     is_up(node) && !is_cordoned(node)
+}
+
+fn is_starting(node: &Node) -> bool {
+    node.metadata.iter().any(|metadata| metadata.labels.contains_key(STARTING_LABEL))
+}
+
+/// Returns a starting node without its cordon, once the pods of its DaemonSets are bound.
+pub(crate) fn finish_start(view: &View, node: &Node, now_ms: u64) -> Option<Node> {
+    if !is_starting(node) || !is_ready(node.status.as_ref()) {
+        return None;
+    }
+    let mut node = node.clone();
+    node.spec.get_or_insert_default().unschedulable = false;
+    let metadata = node.metadata.as_mut()?;
+    metadata.labels.remove(STARTING_LABEL);
+    let created_ms = metadata.creation_timestamp.as_ref().map_or(0, unix_ms);
+    let name = NodeName::new(&*metadata.name);
+    let bound = view.pods_on_node(&name).filter(|pod| is_daemon(pod)).count();
+    let expected = daemon_templates(view, &node).count();
+    (bound >= expected || now_ms >= created_ms + STARTING_MS_MAX).then_some(node)
 }

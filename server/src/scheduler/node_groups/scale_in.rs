@@ -24,7 +24,7 @@ use boss_raft::state::{
 };
 
 use super::{
-    group::{Group, allocatable, used},
+    group::{Group, allocatable, is_daemon, used},
     members::{accepts_pods, find_node},
 };
 use crate::{
@@ -280,11 +280,7 @@ pub(super) fn pods_of<'v>(
     view: &'v View,
     node: &NodeName,
 ) -> impl Iterator<Item = &'v Arc<Record>> + use<'v> {
-    view.pods_on_node(node).filter(|record| {
-        record.is_pod_matching(|pod| {
-            pod.controller.iter().all(|owner| owner.kind != Some(Kind::DaemonSet))
-        })
-    })
+    view.pods_on_node(node).filter(|record| !is_daemon(record))
 }
 
 /// Describes a claim or a snapshot that only this node has.
