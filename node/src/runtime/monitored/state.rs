@@ -15,12 +15,17 @@ use crate::runtime::{Error, Status};
 /// The timeout for a monitor's response. Monitors respond from memory, so a longer delay means that
 /// the monitor is hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same during a start. The container is built with its own CPU weight, which may be tiny on a
+/// busy node.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Monitored {
     /// Waits for the result of a start.
     pub(super) async fn await_start(&self, id: &SandboxId, dir: &Path) -> Result<Running, Error> {
         let report = match Connection::open(dir).await {
-            Ok(mut connection) => read_state(&mut connection).await.map_err(status_unknown)?,
+            Ok(mut connection) => {
+                read_state(&mut connection, START_TIMEOUT).await.map_err(status_unknown)?
+            }
             Err(error) if control::is_no_monitor_error(&error) => None,
             Err(error) => return Err(status_unknown(error)),
         };
@@ -95,7 +100,7 @@ impl Monitored {
         }
         match Connection::open(&dir).await {
             Ok(mut connection) => {
-                match read_state(&mut connection).await.map_err(status_unknown)? {
+                match read_state(&mut connection, RESPONSE_TIMEOUT).await.map_err(status_unknown)? {
                     Some(Report::Running(greeting)) => {
                         return Ok(Status::Running(greeting.running));
                     }
@@ -147,11 +152,11 @@ impl Monitored {
 }
 
 /// Returns the monitor's first report after startup, or `None` if it has exited.
-async fn read_state(connection: &mut Connection) -> io::Result<Option<Report>> {
+async fn read_state(connection: &mut Connection, timeout: Duration) -> io::Result<Option<Report>> {
     let hung =
         |_| io::Error::new(io::ErrorKind::TimedOut, "the sandbox's monitor does not respond");
     loop {
-        match tokio::time::timeout(RESPONSE_TIMEOUT, connection.next()).await.map_err(hung)?? {
+        match tokio::time::timeout(timeout, connection.next()).await.map_err(hung)?? {
             Some(Report::Starting | Report::LogGrew) => {}
             other => return Ok(other),
         }
