@@ -6,13 +6,14 @@ use std::{fs, path::Path};
 use bossctl::args::Cli;
 use clap::{Command, CommandFactory, Parser};
 
-/// The README and the pages of the manual, without the decision notes and the reference.
+/// The README and the pages of the manual, without the decision notes and the generated pages.
 fn pages() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut pages = Vec::new();
     collect_files(&root.join("docs"), &mut pages);
-    pages.retain(|(path, _)| {
-        let is_excluded = path.contains("/docs/decisions/") || path.contains("/docs/reference/");
+    pages.retain(|(path, text)| {
+        let is_excluded =
+            path.contains("/docs/decisions/") || text.contains("\nGenerated from the code");
         path.ends_with(".md") && !is_excluded
     });
     let readme = fs::read_to_string(root.join("README.md")).expect("the README exists");
