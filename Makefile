@@ -211,7 +211,7 @@ python: check-deps
 	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
 	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
 	$(PYTHON_TOOLS)/ruff check --no-cache .
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore chaos-tests/memory
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore chaos-tests/memory chaos-tests/bench/task_images
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null python/boss_sdk python/examples python/tests
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
