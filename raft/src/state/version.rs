@@ -114,6 +114,9 @@ const STORAGE_LEDGER: ApplyVersion = ApplyVersion(14);
 /// resources. Older servers would drop them.
 pub(super) const ADMISSION_POLICIES: ApplyVersion = ApplyVersion(15);
 
+/// Since this version pods can wait in the queue for a quota, and can be resized.
+pub(super) const QUEUES: ApplyVersion = ApplyVersion(16);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -122,7 +125,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = ADMISSION_POLICIES;
+    pub const NEWEST: Self = QUEUES;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -147,6 +150,8 @@ impl ApplyVersion {
     pub const WITH_STORAGE_LEDGER: Self = STORAGE_LEDGER;
     /// The first version with ValidatingAdmissionPolicies, scheduling gates and extended resources.
     pub const WITH_ADMISSION_POLICIES: Self = ADMISSION_POLICIES;
+    /// The first version with the queue, resizing, node groups and prepared images.
+    pub const WITH_QUEUES: Self = QUEUES;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

@@ -64,6 +64,10 @@ pub(super) fn check_template(field: &str, spec: &PodSpec, report: &mut Report) {
     if !spec.node_name.is_empty() {
         problems.check("spec.nodeName", labels::check_value(&spec.node_name));
     }
+    if spec.queue.is_some() {
+        let hint = "remove it: a workload retries until its pods fit";
+        problems.add("spec.queue", "cannot be set in a template", hint);
+    }
     if boss_proto::shared_network::owner(&spec).is_some() {
         let hint = "put the containers into one pod";
         problems.add("spec.network.owner", "cannot be set in a template", hint);
@@ -248,6 +252,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         idle: stored.idle.clone(),
         recovery: stored.recovery.clone(),
         hibernation: stored.hibernation.clone(),
+        queue: stored.queue.clone(),
         containers: crate::admission::snapshots::before_restore(stored, new),
         ..new.clone()
     };

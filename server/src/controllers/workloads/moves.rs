@@ -23,11 +23,11 @@ use boss_raft::{
     state::{EventKind, Outcome, Record, Rejection, View},
 };
 
-pub(crate) use self::plan::obstacle as move_obstacle;
 pub(in crate::controllers) use self::copies::FOR_POD;
 pub(crate) use self::copies::has_own_copy;
 pub(super) use self::hibernation::hibernate_victim;
 pub(crate) use self::memory_pressure::MemoryPressure;
+pub(crate) use self::plan::obstacle as move_obstacle;
 use self::plan::{Note, Step};
 use super::{lifetimes::transfer_dependents, timers::Timers};
 use crate::{
