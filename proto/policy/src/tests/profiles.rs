@@ -175,7 +175,7 @@ fn host_paths_require_a_privileged_namespace() {
 
 /// The messages that are classified as a whole. They hold only quantities, placement rules or plain
 /// values, or the profiles destructure them, so that a new field causes a compile error.
-const CLASSIFIED_AS_A_WHOLE: [&str; 27] = [
+const CLASSIFIED_AS_A_WHOLE: [&str; 28] = [
     "NetworkOwner",
     "SchedulingGate",
     "HibernationPolicy",
@@ -198,6 +198,7 @@ const CLASSIFIED_AS_A_WHOLE: [&str; 27] = [
     "Volume",
     "Expiry",
     "IdlePolicy",
+    "QueueRequest",
     "Recovery",
     "VirtualMachine",
     "PodCredential",
