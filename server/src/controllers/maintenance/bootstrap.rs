@@ -600,7 +600,7 @@ mod tests {
         assert_eq!(verbs("poddisruptionbudgets"), [&READ[..], &WRITE].concat());
         assert_eq!(verbs("networkpolicies"), [&READ[..], &WRITE].concat());
 
-        for added in [&[STORAGE_SNAPSHOTS], ADDED_FOR_SANDBOXES, ADDED_FOR_TENANTS] {
+        for added in [&[RESIZE][..], &[STORAGE_SNAPSHOTS], ADDED_FOR_SANDBOXES, ADDED_FOR_TENANTS] {
             for rule in &mut edit.rules {
                 rule.resources.retain(|resource| !added.contains(&&**resource));
             }
