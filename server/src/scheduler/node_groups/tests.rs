@@ -4,14 +4,15 @@ use boss_proto::{
     defaults, manifest,
     node_groups::{LABEL, record_failure},
     object::Resource,
-    v1::{NodeGroup, Object, OwnerReference},
+    raft::v1::{Bind, UpdateStatus, operation::Action},
+    v1::{NodeGroup, Object, OwnerReference, object::Body},
 };
 use boss_raft::state::ApplyVersion;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    controllers::testing::registry_at_version,
+    controllers::testing::{registry_at_version, view_after},
     scheduler::tests::{node, pod, spec},
 };
 
@@ -72,12 +73,34 @@ impl World {
         self.objects.push(pod);
     }
 
+    /// Creates the objects, binds the pods while all nodes are Ready, and then writes the statuses.
     fn view(&self) -> View {
         let groups = self.groups.iter().cloned().map(Object::from);
-        registry_at_version(
-            ApplyVersion::NEWEST.number(),
-            groups.chain(self.objects.clone()).collect(),
-        )
+        let mut objects: Vec<Object> = groups.chain(self.objects.clone()).collect();
+        let mut bindings: Vec<Bind> = Vec::new();
+        let mut statuses = Vec::new();
+        for object in &mut objects {
+            let key = object.key().unwrap();
+            let status = Action::UpdateStatus(UpdateStatus { object: Some(object.clone()) });
+            match &mut object.body {
+                Some(Body::Pod(pod)) => bindings.push(Bind {
+                    pod: Some(key.to_proto()),
+                    pod_uid: pod.metadata.as_ref().unwrap().uid.clone(),
+                    node_name: std::mem::take(&mut pod.spec.as_mut().unwrap().node_name),
+                    ..Bind::default()
+                }),
+                Some(Body::Node(node)) => {
+                    node.status.as_mut().unwrap().conditions[0].status = "True".into();
+                    statuses.push(status);
+                }
+                Some(Body::NodeGroup(group)) if group.status.is_some() => statuses.push(status),
+                _ => {}
+            }
+        }
+        bindings.retain(|binding| !binding.node_name.is_empty());
+        let created = registry_at_version(ApplyVersion::NEWEST.number(), objects);
+        let actions = bindings.into_iter().map(Action::Bind).chain(statuses);
+        actions.fold(created, |view, action| view_after(&view, action))
     }
 
     /// Plans after this time, and returns the phases of each group's members.
