@@ -79,6 +79,8 @@ async fn a_server_exports_every_metric_that_needs_no_special_event() {
         "boss_raft_hash_checks_total",
         "boss_raft_snapshot_seconds",
         "boss_raft_store_rewrites_total",
+        "boss_server_pod_queue_dropped_total",
+        "boss_server_pod_queue_waiting",
         "boss_server_watch_lag_revisions",
     ];
     let missing: Vec<&str> = defined_metrics()
