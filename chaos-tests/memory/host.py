@@ -46,6 +46,8 @@ class Host:
         self.binaries = binaries
         DIR.mkdir()
         os.environ["BOSS_CONFIG"] = str(DIR / "cluster/bossctl.toml")
+        # On an emulated CPU, the server misses the deadlines of the standard profile.
+        os.environ["BOSS_PROFILE"] = "slow-disk"
 
     def add_swap_file(self, mib: int) -> Path:
         file = DIR / "swap"
