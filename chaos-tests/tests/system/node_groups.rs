@@ -1,5 +1,4 @@
 //! Tests node groups with the shipped hook, and draining with a deadline.
-#![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 mod long;
 
