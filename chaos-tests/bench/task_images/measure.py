@@ -45,7 +45,8 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 def spawn(stack: ExitStack, *command: str | Path) -> int:
-    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+    """Ctrl-C must not end the process: a cluster can be stopped only while its host exists."""
+    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, process_group=0))
     stack.callback(process.terminate)
     return process.pid
 
