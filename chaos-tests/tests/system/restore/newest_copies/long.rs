@@ -146,7 +146,7 @@ async fn the_orphans_of_a_restore_count_as_only_copies() {
     let client = cluster.client(id);
     let are_listed = async || {
         let found = format!("{:?}", client.files_only_on("node-1", Drained::Yes).await);
-        let kinds = ["OrphanedPods", "ReleasedVolumes", "StorageSnapshots", "orphaned-snapshot"];
+        let kinds = ["OrphanedPods", "Claims", "StorageSnapshots", "orphaned-snapshot"];
         wait::holds(kinds.iter().all(|kind| found.contains(kind)), &found)
     };
     cluster.wait("all orphans are listed", are_listed).await;
