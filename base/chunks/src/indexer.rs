@@ -44,7 +44,7 @@ struct LayerSink<'a> {
 }
 
 impl Indexer {
-    /// Creates an indexer that knows no chunks.
+    /// Creates an indexer with an empty deduplication table.
     #[must_use]
     pub fn new(key: Key) -> Self {
         Self { packs: Packs::new(key), positions: HashMap::new() }

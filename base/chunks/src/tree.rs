@@ -116,17 +116,6 @@ pub(crate) enum Change {
 }
 
 impl Entry {
-    /// Identifies the content of a regular file.
-    #[must_use]
-    pub fn content_id(&self) -> [u8; 32] {
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.size.to_le_bytes());
-        for extent in &self.extents {
-            hasher.update(&extent.offset.to_le_bytes()).update(&extent.id);
-        }
-        hasher.finalize().into()
-    }
-
     pub(crate) fn file_type(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }

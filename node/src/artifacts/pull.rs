@@ -224,8 +224,8 @@ impl Images {
         self.hold(&resolved.digest).ok_or_else(|| Error::NotFound(name.to_string()))
     }
 
-    /// Whether a pull may skip a layer. Anybody can write a digest into a manifest, so a layer that
-    /// only others' private images have must come from the caller's registry again.
+    /// Whether a pull may use the node's copy of a layer. A digest is no proof of access, so a layer
+    /// of another tenant's private image is downloaded again with the caller's credentials.
     fn may_reuse(&self, layer: &Digest, name: &Reference, caller: &Access) -> bool {
         let repository = repository_prefix(name);
         let is_pulled_by_other = lock(&self.0.private_layers)
