@@ -20,6 +20,7 @@ pub mod agent;
 pub mod mux;
 
 pub mod default_user;
+pub mod overlay;
 pub mod root_dir;
 pub mod trust;
 

@@ -273,8 +273,8 @@ impl Pack {
             match name.strip_prefix(overlay_prefix) {
                 Some(b"opaque") => is_opaque = value == b"y",
                 Some(b"redirect" | b"metacopy") => {
-                    let problem = "overlayfs stored it as a redirect or a metadata-only copy; set redirect_dir=N \
-                                   and metacopy=N for the node's kernel module overlay";
+                    let problem = "overlayfs stored it as a redirect or a metadata-only copy; copy the \
+                                   files to a new pod";
                     return Err(io::Error::other(problem));
                 }
                 Some(_) => {}

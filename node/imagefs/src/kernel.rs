@@ -66,7 +66,8 @@ pub(crate) fn follows_redirects(dir: &Path) -> bool {
         setxattr(&file, "trusted.overlay.metacopy", b"", XattrFlags::empty())?;
         setxattr(&file, "trusted.overlay.redirect", b"/object", XattrFlags::empty())?;
         let options = format!(
-            "lowerdir={0}/lower::{0}/data,upperdir={0}/upper,workdir={0}/work",
+            "lowerdir={0}/lower::{0}/data,upperdir={0}/upper,workdir={0}/work,\
+             index=off,metacopy=off,redirect_dir=nofollow",
             dir.display()
         );
         mount("overlay", &dir.join("merged"), "overlay", MountFlags::empty(), &options)?;

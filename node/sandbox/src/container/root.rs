@@ -315,6 +315,7 @@ pub(super) fn mount_overlay(
         let work = work.as_raw_fd();
         options.push_str(&format!(",upperdir={upper},workdir={work},volatile"));
     }
+    options.push_str(boss_guest::overlay::feature_options(&root.files.join(UPPER)));
     if !is_real_root {
         options.push_str(",userxattr");
     }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    ffi::CString,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{FileExt, PermissionsExt},
@@ -46,8 +47,9 @@ impl Disks {
             .context("mount the writable disk")?;
         ["/disk/upper", "/disk/work"].into_iter().try_for_each(fs::create_dir_all)?;
         let _ = super::export::UPPER.set(File::open("/disk/upper")?);
-        let options = c"lowerdir=/image,upperdir=/disk/upper,workdir=/disk/work";
-        mount("overlay", "/new", "overlay", MountFlags::empty(), options)
+        let features = crate::overlay::feature_options(Path::new("/disk/upper"));
+        let options = format!("lowerdir=/image,upperdir=/disk/upper,workdir=/disk/work{features}");
+        mount("overlay", "/new", "overlay", MountFlags::empty(), CString::new(options)?.as_c_str())
             .context("mount the root file system")?;
         for name in ["dev", "proc", "sys"] {
             let mount_point = Path::new("/new").join(name);
