@@ -2,6 +2,7 @@
 //! placements. It is updated from events and from the outcomes of its plans. Pure: it proposes
 //! nothing and never waits.
 
+mod events;
 mod queued;
 
 use std::{collections::HashMap, sync::Arc};
@@ -11,12 +12,12 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     limits::COMMAND_OPERATIONS_MAX,
-    references, snapshots,
+    snapshots,
     v1::{Condition, NodeStatus, PodSpec},
 };
 use boss_raft::state::{
-    Event, EventKind, Record, View,
-    feasible::{HOSTNAME_LABEL, Rejected, feasible, is_halted},
+    Record, View,
+    feasible::{Rejected, feasible, is_halted},
     quota::QuotaForecast,
 };
 
@@ -27,16 +28,11 @@ use super::{
     cluster::priority_of,
     find_placement,
     moves::{self, Checkpoint},
-    order::{Operation, Rank, awaits_binding, awaits_resume, is_hibernation_requested},
+    order::{Operation, awaits_binding, awaits_resume},
     place, place_on,
     preempt::{preempt, reclaim},
-    pressures,
     queue::{Queue, QueuedPod, Signature},
 };
-
-/// If more pods than this change at once, every pod with inter-pod constraints is retried without
-/// checking whether it is affected.
-const CHANGED_PODS_MAX: usize = 64;
 
 /// The cluster model and the queue of pending pods.
 #[derive(Debug, Default)]
@@ -123,31 +119,6 @@ impl SchedulerState {
     /// Loads the current disruption budgets. A change to them wakes no pod.
     pub fn set_budgets(&mut self, view: &View) {
         self.budgets = view.list(Kind::PodDisruptionBudget, None).cloned().collect();
-    }
-
-    /// Applies events about nodes, pods, claims, snapshots and namespaces, and requeues the postponed
-    /// pods.
-    pub fn apply_events(&mut self, events: &[Arc<Event>]) {
-        let mut has_released = false;
-        for event in events {
-            match event.record.key.kind {
-                Kind::Node => self.apply_node_event(event),
-                Kind::PersistentVolumeClaim => self.apply_claim_event(event),
-                Kind::PodSnapshot => {
-                    let current = (event.kind != EventKind::Deleted).then_some(&*event.record);
-                    self.cluster.set_snapshot(&event.record.key, current);
-                }
-                Kind::Namespace => self.apply_namespace_event(event),
-                _ => has_released |= self.apply_pod_event(event),
-            }
-        }
-        if has_released {
-            self.queue.wake_queued();
-        }
-        self.wake_related();
-        for record in std::mem::take(&mut self.postponed).into_values() {
-            self.queue.push(record);
-        }
     }
 
     /// Records the memory that nodes have measured. Call it once a second.
@@ -387,94 +358,6 @@ impl SchedulerState {
         }
     }
 
-    fn apply_node_event(&mut self, event: &Event) {
-        let name = NodeName::new(&*event.record.key.name);
-        if event.kind == EventKind::Deleted {
-            self.cluster.remove_node(&name);
-            // No pod fits better now, but the parked pods' messages count one node too many.
-            self.queue.wake(|_| true);
-            return;
-        }
-        let is_relevant = event
-            .previous
-            .as_ref()
-            .is_none_or(|previous| affects_placement(previous, &event.record));
-        self.cluster.set_node(event.record.clone());
-        if is_relevant {
-            // Wake pods even if they still do not fit, because their reasons have changed. Skip
-            // those pinned to another node: a DaemonSet may have a pending pod for each node.
-            let hostname = event.record.metadata().labels.get(HOSTNAME_LABEL);
-            self.queue.wake(|pod| {
-                let spec = pod.pod().and_then(|pod| pod.spec.as_ref());
-                let selected_hostname =
-                    spec.and_then(|spec| spec.node_selector.get(HOSTNAME_LABEL));
-                selected_hostname.is_none() || hostname.is_none() || selected_hostname == hostname
-            });
-        }
-    }
-
-    fn apply_claim_event(&mut self, event: &Event) {
-        let key = &event.record.key;
-        let exists = event.kind != EventKind::Deleted;
-        self.cluster.set_claim(key, exists.then(|| event.record.clone()));
-        // The deleted volume has freed storage on its node.
-        if !exists && let Some(node) = event.record.assigned_node() {
-            self.wake_for(&node);
-        }
-        self.queue.wake(|pod| {
-            let spec = pod.pod().and_then(|pod| pod.spec.as_ref());
-            let is_same_namespace = pod.key.namespace == key.namespace;
-            is_same_namespace
-                && spec.is_some_and(|spec| references::claims(spec).contains(&*key.name))
-        });
-    }
-
-    /// Handles a namespace event, because affinity terms can select namespaces by label.
-    fn apply_namespace_event(&mut self, event: &Event) {
-        let current = (event.kind != EventKind::Deleted).then(|| event.record.clone());
-        self.cluster.shares.set_namespace(&event.record.key.name, current.as_deref());
-        self.cluster.affinity.set_namespace(&event.record.key.name, current);
-        self.queue.wake_related(|_| true);
-    }
-
-    /// Returns whether the pod may have released resources of a node or of a quota.
-    fn apply_pod_event(&mut self, event: &Event) -> bool {
-        let key = &event.record.key;
-        let before = event.previous.as_ref().unwrap_or(&event.record);
-        let has_left_queue = Operation::of(before).is_some()
-            && (event.kind == EventKind::Deleted
-                || !(awaits_binding(&event.record) || awaits_resume(&event.record))
-                || Rank::of(before) != Rank::of(&event.record));
-        if has_left_queue {
-            self.unblock(before);
-        }
-        // Pods that are not parked will see this change when they are evaluated.
-        if self.queue.len().1 > 0 && affects_other_pods(event) {
-            self.changed_pods.extend(event.previous.clone());
-            self.changed_pods.push(event.record.clone());
-        }
-        let freed = if event.kind == EventKind::Deleted {
-            self.postponed.remove(key);
-            self.queue.remove(key);
-            self.cluster.unmark_preempted(key);
-            let reserved = self.cluster.unreserve(key);
-            self.cluster.remove_pod(key).or(reserved)
-        } else {
-            self.set_pod(&event.record)
-        };
-        let has_released = freed.is_some() || event.kind == EventKind::Deleted;
-        if let Some(node) = freed {
-            self.wake_for(&node);
-        }
-        if has_hibernation_ended(event)
-            && self.cluster.unmark_preempted(key)
-            && let Some(node) = event.record.bound_to()
-        {
-            self.wake_for(&node);
-        }
-        has_released
-    }
-
     /// Wakes the pods that now fit on this node, and those that may fit after preempting
     /// lower-priority pods.
     fn wake_for(&mut self, node: &NodeName) {
@@ -486,19 +369,6 @@ impl SchedulerState {
                 spec.is_some_and(fits) || cluster.has_lower_priority(priority_of(pod))
             });
         }
-    }
-
-    /// Wakes the pods whose inter-pod constraints the changed pods affect.
-    fn wake_related(&mut self) {
-        let changed_pods = std::mem::take(&mut self.changed_pods);
-        if changed_pods.is_empty() {
-            return;
-        }
-        let affinity = &self.cluster.affinity;
-        self.queue.wake_related(|pod| {
-            changed_pods.len() > CHANGED_PODS_MAX
-                || changed_pods.iter().any(|other| affinity.affects(pod, other))
-        });
     }
 
     fn set_pod(&mut self, record: &Arc<Record>) -> Option<NodeName> {
@@ -531,34 +401,10 @@ impl SchedulerState {
     }
 }
 
-/// Whether a pod that was to hibernate has done so, or runs again.
-fn has_hibernation_ended(event: &Event) -> bool {
-    event.previous.as_deref().is_some_and(is_hibernation_requested)
-        && (!is_hibernation_requested(&event.record)
-            || event.record.inspect_pod(|pod| Some(is_halted(pod))) == Some(true))
-}
-
 /// Whether another pod's anti-affinity keeps the pod off some node.
 fn is_blocked_by_anti_affinity(no_fit: &NoFit) -> bool {
     let reasons = no_fit.rejected.iter().flat_map(|(_, reasons)| reasons);
     reasons.into_iter().any(|reason| matches!(reason, Rejected::ExistingPodAntiAffinity { .. }))
-}
-
-/// Whether the event may let pods with inter-pod constraints fit: a pod was bound, left its node,
-/// or changed its labels.
-fn affects_other_pods(event: &Event) -> bool {
-    let assignment = |pod: &Record| {
-        let is_active = pod.is_pod_matching(|pod| !pod.phase.is_terminal());
-        (pod.bound_to().filter(|_| is_active), pod.is_terminating())
-    };
-    let current = &event.record;
-    match &event.previous {
-        Some(previous) if event.kind != EventKind::Deleted => {
-            assignment(previous) != assignment(current)
-                || previous.metadata().labels != current.metadata().labels
-        }
-        _ => current.bound_to().is_some(),
-    }
 }
 
 /// Returns the node whose resources a restore holds: from when the old pod has stopped until its
@@ -578,28 +424,6 @@ fn node_of_restore(record: &Record) -> Option<NodeName> {
     })
 }
 
-/// Whether a node change can affect where pods fit, or the reasons why they do not. Agents also
-/// update other fields.
-fn affects_placement(before: &Record, current: &Record) -> bool {
-    let (Some(old), Some(new)) = (before.node(), current.node()) else { return true };
-    let relevant_fields = |status: &Option<NodeStatus>| {
-        status.as_ref().map(|status| {
-            (
-                status.capacity.clone(),
-                status.allocatable.clone(),
-                status.runtime_capabilities.clone(),
-                status.pod_cidrs.clone(),
-            )
-        })
-    };
-    old.spec != new.spec
-        || before.metadata().labels != current.metadata().labels
-        || is_ready(old.status.as_ref()) != is_ready(new.status.as_ref())
-        || !pressures(old.status.as_ref()).eq(pressures(new.status.as_ref()))
-        || before.is_terminating() != current.is_terminating()
-        || relevant_fields(&old.status) != relevant_fields(&new.status)
-}
-
 /// Whether a node with this status is Ready.
 pub(crate) fn is_ready(status: Option<&NodeStatus>) -> bool {
     let is_true = |condition: &Condition| condition.r#type == "Ready" && condition.status == "True";
@@ -607,200 +431,4 @@ pub(crate) fn is_ready(status: Option<&NodeStatus>) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::tests::{labelled, node, pod, spec};
-    use super::*;
-
-    fn state_with(nodes: &[&str]) -> SchedulerState {
-        let mut state = SchedulerState::default();
-        nodes.iter().for_each(|text| state.cluster.set_node(node(text)));
-        state
-    }
-
-    fn next_plan(state: &mut SchedulerState) -> Plan {
-        let view = &View::default();
-        state.plan(&PlanContext {
-            view,
-            now_ms: 0,
-            needs_status: |_, _| true,
-            can_hibernate: |_, _| true,
-        })
-    }
-
-    fn planned_names(state: &mut SchedulerState) -> Vec<String> {
-        let plan = next_plan(state);
-        plan.bound.iter().map(|(waiting, _)| waiting.record.key.name.clone()).collect()
-    }
-
-    #[test]
-    fn only_node_changes_that_affect_placement_wake_parked_pods() {
-        for (before, now, is_relevant) in [
-            ("n1", "n1", false),
-            ("n1", "n1 cpu=8", true),
-            ("n1", "n1 cordoned", true),
-            ("n1", "n1 label=zone:a", true),
-            ("n1 unready", "n1", true),
-            ("n1 short=DiskPressure", "n1", true),
-            ("n1", "n1 latency=5", true),
-        ] {
-            assert_eq!(
-                affects_placement(&node(before), &node(now)),
-                is_relevant,
-                "{before} to {now}"
-            );
-        }
-    }
-
-    fn pod_with_priority(name: &str, text: &str, priority: i32, node_name: &str) -> Arc<Record> {
-        let spec = PodSpec { priority: Some(priority), ..spec(text) };
-        pod(name, spec, node_name, if node_name.is_empty() { "" } else { "Running" })
-    }
-
-    fn victim_names(plan: &Plan) -> Vec<String> {
-        let victims = plan.preempting.iter().flat_map(|(_, preemption)| &preemption.victims);
-        victims.map(|victim| victim.key.name.clone()).collect()
-    }
-
-    fn event(record: &Arc<Record>, kind: EventKind) -> Arc<Event> {
-        let revision = record.revision;
-        Arc::new(Event {
-            revision,
-            ordinal: 0,
-            kind,
-            record: record.clone(),
-            previous: None,
-            time_ms: 0,
-        })
-    }
-
-    #[test]
-    fn a_higher_priority_pod_is_bound_after_its_victims_are_deleted() {
-        let mut state = state_with(&["n1 cpu=2"]);
-        let victim = pod_with_priority("low", "cpu=2", 0, "n1");
-        state.set_pod(&victim);
-        state.set_pod(&pod_with_priority("high", "cpu=2", 10, ""));
-        let plan = next_plan(&mut state);
-        assert_eq!((plan.bound.len(), victim_names(&plan)), (0, vec!["low".to_owned()]));
-        assert!(plan.unschedulable[0].1.ends_with("preempting pods of lower priority on node n1"));
-        // A second pod finds no further victims, and no pod gets the resources reserved for the
-        // first.
-        state.set_pod(&pod_with_priority("next", "cpu=1", 5, ""));
-        assert_eq!(victim_names(&next_plan(&mut state)), [""; 0]);
-        state.apply_events(&[event(&victim, EventKind::Deleted)]);
-        assert!(state.place_new(&pod_with_priority("new", "cpu=1", 0, "")).is_none());
-        assert_eq!(planned_names(&mut state), ["high"]);
-    }
-
-    #[test]
-    fn each_of_several_identical_pods_gets_its_own_victims() {
-        let mut state = state_with(&["n1 cpu=2", "n2 cpu=2"]);
-        for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n2")] {
-            let cpu = if node == "n1" { "cpu=2" } else { "cpu=1" };
-            state.set_pod(&pod_with_priority(name, cpu, 0, node));
-        }
-        for name in ["x", "y", "z"] {
-            state.set_pod(&pod_with_priority(name, "cpu=2", 10, ""));
-        }
-        let plan = next_plan(&mut state);
-        assert_eq!(victim_names(&plan), ["a", "b", "c"]);
-        assert_eq!(plan.preempting.len(), 2, "no victims are left for the third pod");
-    }
-
-    #[test]
-    fn a_victim_whose_deletion_failed_is_preempted_again() {
-        let mut state = state_with(&["n1 cpu=2"]);
-        state.set_pod(&pod_with_priority("low", "cpu=2", 0, "n1"));
-        state.set_pod(&pod_with_priority("high", "cpu=2", 10, ""));
-        let mut plan = next_plan(&mut state);
-        let (waiting, preemption) = plan.preempting.remove(0);
-        state.cancel_preemption(&preemption.victims[0].key, waiting);
-        assert!(state.has_postponed());
-        state.apply_events(&[]);
-        assert_eq!(victim_names(&next_plan(&mut state)), ["low"]);
-    }
-
-    #[test]
-    fn a_pod_with_affinity_is_retried_when_a_matching_pod_is_bound() {
-        let mut state = state_with(&["n1", "n2"]);
-        state.set_pod(&pod("web", spec("near=app:db"), "", ""));
-        assert!(planned_names(&mut state).is_empty());
-        let bound = |name: &str, label: &str| {
-            labelled(&pod(name, spec(""), "n2", "Running"), &[("app", label)])
-        };
-        let added = |record: &Arc<Record>| event(record, EventKind::Added);
-        state.apply_events(&[added(&bound("other", "cache"))]);
-        assert!(planned_names(&mut state).is_empty());
-        state.apply_events(&[added(&bound("db", "db"))]);
-        assert_eq!(planned_names(&mut state), ["web"]);
-        assert_eq!(state.cluster.node_of(&pod("web", spec(""), "", "").key), Some(&"n2".into()));
-    }
-
-    #[test]
-    fn a_verdict_does_not_apply_to_a_pod_that_requests_less() {
-        let with_port = |port| {
-            let port = boss_proto::v1::ContainerPort { host_port: port, ..Default::default() };
-            let container = boss_proto::v1::Container { ports: vec![port], ..Default::default() };
-            PodSpec { containers: vec![container], ..spec("cpu=1") }
-        };
-        let mut state = state_with(&["n1 cpu=4"]);
-        state.set_pod(&pod("first", with_port(80), "n1", "Running"));
-        state.set_pod(&pod("second", with_port(80), "", ""));
-        state.set_pod(&pod("third", with_port(0), "", ""));
-        assert_eq!(planned_names(&mut state), ["third"]);
-    }
-
-    #[test]
-    fn a_new_pod_is_placed_only_if_no_pod_is_queued() {
-        let mut state = state_with(&["n1 cpu=4"]);
-        assert!(state.place_new(&pod("a", spec("cpu=1"), "", "")).is_some());
-        state.set_pod(&pod("b", spec("cpu=1"), "", ""));
-        assert!(
-            state.place_new(&pod("c", spec("cpu=1"), "", "")).is_none(),
-            "pod b is queued first"
-        );
-        assert_eq!(planned_names(&mut state), ["b"]);
-        assert!(state.place_new(&pod("c", spec("cpu=1"), "", "")).is_some());
-        assert!(
-            state.place_new(&pod("d", spec("cpu=2"), "", "")).is_none(),
-            "three of four CPUs are in use"
-        );
-    }
-
-    #[test]
-    fn a_failed_creation_releases_its_assumed_resources() {
-        let mut state = state_with(&["n1 cpu=1"]);
-        let first = pod("a", spec("cpu=1"), "", "");
-        let second = pod("b", spec("cpu=1"), "", "");
-        assert!(state.place_new(&first).is_some());
-        assert!(state.place_new(&first).is_none(), "a pod with the same name is in flight");
-        state.set_pod(&second);
-        assert!(planned_names(&mut state).is_empty());
-        state.resync_pod(&first.key, None);
-        assert_eq!(planned_names(&mut state), ["b"]);
-    }
-
-    #[test]
-    fn a_parked_pod_is_retried_when_an_assumption_is_withdrawn() {
-        let mut state = state_with(&["n1 cpu=1"]);
-        let first = pod("a", spec("cpu=1"), "", "");
-        let second = pod("b", spec("cpu=1"), "", "");
-        state.set_pod(&first);
-        state.set_pod(&second);
-        assert_eq!(planned_names(&mut state), ["a"]);
-        // The pod was deleted before its binding was applied.
-        state.withdraw(&first.key);
-        assert_eq!(planned_names(&mut state), ["b"]);
-    }
-
-    #[test]
-    fn a_pod_that_was_created_but_not_bound_waits_like_any_other() {
-        let mut state = state_with(&["n1 cpu=1"]);
-        let created = pod("a", spec("cpu=1"), "", "");
-        assert!(state.place_new(&created).is_some());
-        // The pod's event arrives while its binding is assumed.
-        state.set_pod(&created);
-        assert!(planned_names(&mut state).is_empty());
-        state.resync_pod(&created.key, Some(&created));
-        assert_eq!(planned_names(&mut state), ["a"]);
-    }
-}
+mod tests;
