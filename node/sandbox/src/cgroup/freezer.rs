@@ -43,6 +43,22 @@ impl Layout {
 }
 
 impl Freezer {
+    /// On a hybrid host, moves this process to the root of the v2 hierarchy, which only freezes there.
+    ///
+    /// The cgroup namespaces of its containers would otherwise begin at the agent's systemd unit, and
+    /// not contain their freezer cgroups. CRIU cannot save a process outside its cgroup namespace.
+    pub(crate) fn join_hybrid_root() -> io::Result<()> {
+        let own_cgroups = fs::read_to_string("/proc/self/cgroup")?;
+        let is_v1 =
+            ["cpu", "memory", "pids"].iter().all(|name| own_path(&own_cgroups, name).is_some());
+        if !is_v1 || own_path(&own_cgroups, "") == Some("/") {
+            return Ok(());
+        }
+        let mounts = super::parse_mounts(&fs::read_to_string("/proc/self/mountinfo")?);
+        let unified = mounts.iter().find(|mount| mount.version == Version::V2);
+        unified.map_or(Ok(()), |mount| fs::write(mount.point.join("cgroup.procs"), "0"))
+    }
+
     /// Finds the parent of all sandboxes' freezer cgroups. Prefers v2, where SIGKILL kills a frozen
     /// process.
     pub(super) fn probe(mounts: &[Mount], own_cgroups: &str, name: &str) -> Option<Self> {

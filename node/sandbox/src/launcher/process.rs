@@ -67,6 +67,8 @@ fn serve() -> io::Result<Option<Forked>> {
     // Start a new session, so that Ctrl-C reaches only the agent, which then disconnects.
     let _ = setsid();
     prctl::set_name(c"boss-launcher")?;
+    // This fails without root, which checkpoints need anyway.
+    let _ = crate::cgroup::Freezer::join_hybrid_root();
     title::set(&["boss-node", "launcher"].map(AsRef::as_ref))?;
     let signals = block_signals()?;
     let mut agent = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
