@@ -52,7 +52,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "providers.container.criu",
-        "CRIU 4.2 or later, for checkpoints; default `criu` in the `PATH`",
+        "the CRIU program, for checkpoints; default: the one installed with Boss, or else `criu` in the `PATH`",
     ),
     (
         "providers.docker.socket",

@@ -14,7 +14,7 @@ use super::external::{self, Docker, OciRuntime};
 pub struct Providers {
     /// Whether providers that need no settings are enabled without a section.
     pub detect: bool,
-    /// The CRIU program of the provider `container`, unless it is `criu` in the `PATH`.
+    /// The CRIU program of the provider `container`, if the agent is not to search for one.
     pub criu: Option<PathBuf>,
     /// The cluster that runs pods of class `remote`.
     pub remote: Option<super::Remote>,
