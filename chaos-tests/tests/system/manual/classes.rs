@@ -31,12 +31,20 @@ pub(super) fn table() -> String {
     text += &row("network modes", &|provider| provider.network_modes.join(", "));
     for feature in Feature::ALL.iter().filter(|feature| !NOT_YET.contains(feature)) {
         // Skip features that the servers or the engine implement for every provider.
-        if providers.iter().any(|provider| feature.is_offered_by(provider)) {
-            let cell = |provider: &Provider| {
-                if feature.is_offered_by(provider) { "yes" } else { "no" }.to_owned()
-            };
-            text += &row(&format!("`{feature}`"), &cell);
+        if providers.iter().any(|provider| support(feature, provider) != "no") {
+            text +=
+                &row(&format!("`{feature}`"), &|provider| support(feature, provider).to_owned());
         }
     }
     text
+}
+
+/// Returns a cell. Declarations omit hibernation, which nodes probe for, and temporary guests.
+fn support(feature: &Feature, provider: &Provider) -> &'static str {
+    match (feature, provider.name.as_str()) {
+        (Feature::Hibernate, "container") => "with CRIU",
+        (Feature::Hibernate, "microvm" | "vm") | (Feature::StoppedFiles, "microvm") => "yes",
+        _ if feature.is_offered_by(provider) => "yes",
+        _ => "no",
+    }
 }
