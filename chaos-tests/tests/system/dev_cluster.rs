@@ -8,6 +8,7 @@ use boss_chaos_tests::{
     ports::{self, Port},
     proc,
     process::Exit,
+    requirements,
     run_dir::{self, RunDir},
     wait,
 };
@@ -57,6 +58,28 @@ async fn dev_up_starts_a_working_cluster_and_dev_down_stops_it() {
     bossctl.succeed(&dev.args(&["dev", "up", "--detach"])).await;
     let pods = bossctl.succeed(&["get", "pods"]).await;
     assert!(pods.contains("sleeper"), "{pods}");
+    bossctl.succeed(&dev.args(&["dev", "down"])).await;
+    dev.wait_until_stopped().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_pod_after_a_reboot_runs() {
+    if !requirements::is_root() {
+        return;
+    }
+    let dev = DevCluster::new(1);
+    let earlier_boot = r#"cat /proc/sys/kernel/random/uuid >"$1.boot"
+        mount --bind "$1.boot" /proc/sys/kernel/random/boot_id
+        "$0" dev up --detach --no-context --servers=1 --dir "$1" --base-port "$2"
+        "$0" dev down --dir "$1""#;
+    let program = binaries::find("bossctl").unwrap().display().to_string();
+    let (dir, port) = (dev.dir(), dev.base_port().to_string());
+    let unshare = dev.bossctl().with_program("/usr/bin/unshare".into(), Vec::new());
+    unshare.succeed(&["--mount", "sh", "-ec", earlier_boot, &program, &dir, &port]).await;
+
+    let bossctl = dev.bossctl();
+    bossctl.succeed(&dev.args(&["dev", "up", "--detach"])).await;
+    assert_eq!(bossctl.succeed(&["run", "--class=process", "echo", "ran"]).await, "ran\n");
     bossctl.succeed(&dev.args(&["dev", "down"])).await;
     dev.wait_until_stopped().await;
 }

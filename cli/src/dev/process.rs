@@ -7,13 +7,11 @@ use std::{
     process::{Child, ExitStatus},
 };
 
+use boss_base::proc_stat::ProcStat;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::{Interest, unix::AsyncFd};
 
 use super::records::Record;
-
-/// The index of `starttime` in `/proc/PID/stat`, counted from the field after the command name.
-const START_TIME_FIELD: usize = 19;
 
 /// A running or exited process.
 #[derive(Debug)]
@@ -32,7 +30,7 @@ impl Process {
         let record = Record {
             name: name.to_owned(),
             pid: child.id(),
-            start_ticks: start_ticks(child.id())?,
+            start_ticks: ProcStat::read(child.id())?.ok_or(io::ErrorKind::NotFound)?.start_ticks,
             boot_id: boot_id()?,
         };
         Ok(Self { record, pidfd, child: Some(child) })
@@ -51,15 +49,9 @@ impl Process {
         };
         // Read after opening the pidfd: if the start time matches, the pidfd refers to the recorded
         // process.
-        match start_ticks(record.pid) {
-            Ok(ticks) if ticks == record.start_ticks => {
-                let process = Self { record: record.clone(), pidfd, child: None };
-                Ok((!process.is_zombie()).then_some(process))
-            }
-            Ok(_) => Ok(None),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let is_running = ProcStat::read(record.pid)?
+            .is_some_and(|stat| stat.start_ticks == record.start_ticks && stat.is_alive());
+        Ok(is_running.then(|| Self { record: record.clone(), pidfd, child: None }))
     }
 
     /// Sends a signal. It is not an error if the process has exited.
@@ -83,11 +75,6 @@ impl Process {
     pub(super) fn is_child(&self) -> bool {
         self.child.is_some()
     }
-
-    /// Whether the process has exited but has not been reaped.
-    fn is_zombie(&self) -> bool {
-        stat(self.record.pid).is_ok_and(|fields| fields.starts_with(['Z', 'X']))
-    }
 }
 
 fn open(pid: u32) -> io::Result<AsyncFd<OwnedFd>> {
@@ -99,22 +86,6 @@ fn open(pid: u32) -> io::Result<AsyncFd<OwnedFd>> {
         reason = "the replacement is unsafe; an OwnedFd meets its requirement that the descriptor stays open and unchanged"
     )]
     AsyncFd::with_interest(pidfd, Interest::READABLE)
-}
-
-fn start_ticks(pid: u32) -> io::Result<u64> {
-    let parse_error = || io::Error::new(io::ErrorKind::InvalidData, "cannot parse /proc/PID/stat");
-    stat(pid)?
-        .split(' ')
-        .nth(START_TIME_FIELD)
-        .and_then(|ticks| ticks.parse().ok())
-        .ok_or_else(parse_error)
-}
-
-/// Returns the fields of `/proc/PID/stat` after the command name, which may contain spaces and
-/// parentheses.
-fn stat(pid: u32) -> io::Result<String> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(text.rsplit_once(") ").map_or(String::new(), |(_, fields)| fields.to_owned()))
 }
 
 fn boot_id() -> io::Result<String> {

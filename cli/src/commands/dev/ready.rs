@@ -3,6 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
+use boss_base::proc_stat;
 use boss_client::{
     Query,
     watch::{EventKind, Item},
@@ -114,9 +115,14 @@ async fn wait_for_nodes(
     Ok(())
 }
 
+/// After a reboot, a Node stays Ready until the lease of its previous agent expires. A pod that is
+/// bound to it meanwhile counts as lost with that agent.
 fn ready_node(object: &v1::Object) -> Option<&str> {
     match &object.body {
-        Some(Body::Node(node)) if output::node_is_ready(node) => Some(&object.metadata()?.name),
+        Some(Body::Node(node)) if output::node_is_ready(node) => {
+            let info = node.status.as_ref()?.node_info.as_ref()?;
+            (info.boot_id == proc_stat::boot_id()).then_some(object.metadata()?.name.as_str())
+        }
         _ => None,
     }
 }
