@@ -46,7 +46,9 @@ async fn a_request_waits_through_a_failover_and_ends_with_its_timeout_or_lease()
         wait::holds(third.stderr().contains("position 2 in the queue: quota"), third.stderr())
     };
     cluster.wait("the position is shown", shows_position).await;
-    hibernation::assert_fails(&bossctl, "stop second", "it is queued").await;
+    for verb in ["stop", "start", "suspend", "reset", "fork"] {
+        hibernation::assert_fails(&bossctl, &format!("{verb} second"), "it is queued").await;
+    }
     hibernation::assert_fails(&bossctl, "extend second 1h", "it is queued").await;
     let table = bossctl.succeed(&["queue"]).await;
     assert!(table.contains("second") && table.contains("Quota"), "{table}");

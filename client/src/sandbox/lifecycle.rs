@@ -105,6 +105,8 @@ impl Sandbox {
             let has_exited = PodPhase::of(&pod).is_terminal();
             if has_exited {
                 self.prepare_restart(&pod).await?;
+            } else if pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Running)) {
+                check_admitted(&pod)?;
             }
             let admitted = Box::pin(self.resume_in_turn(pod.clone())).await?;
             let starting = self

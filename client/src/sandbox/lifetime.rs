@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{
     Error, Failure, Sandbox,
     lifecycle::{KILL_TIMEOUT, START_TIMEOUT, grace_period, ok_if_deleted},
+    queue::check_admitted,
     uid_of,
     wait::with_timeout,
 };
@@ -26,6 +27,7 @@ impl Sandbox {
         Box::pin(async move {
             let pod = self.pod().await?;
             check_alive(&pod)?;
+            check_admitted(&pod)?;
             let suspending =
                 self.patch(&pod, &json!({ "spec": { "runState": "Suspended" } })).await?;
             let is_done = |pod: &v1::Pod| lifetime::suspension(pod) == Some(Suspension::Requested);
@@ -85,6 +87,7 @@ impl Sandbox {
     pub async fn reset(&self) -> Result<Self, Error> {
         Box::pin(async move {
             let pod = self.pod().await?;
+            check_admitted(&pod)?;
             let resetting =
                 self.patch(&pod, &json!({ "spec": { "recovery": { "reset": true } } })).await?;
             // The restored pod keeps the tokens that a reset must invalidate.

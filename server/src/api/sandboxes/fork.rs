@@ -100,6 +100,10 @@ impl SandboxCall<'_> {
     async fn capture_and_commit(&self, request: &ForkRequest, names: &ForkNames) -> ForkResult {
         self.wake_source().await?;
         let source = self.pod()?;
+        if source.spec.iter().any(boss_proto::queue::is_unadmitted) {
+            let problem = "it is queued, and has nothing to fork yet: wait until it runs";
+            return Err(Error::Precondition(problem.to_owned()));
+        }
         let mut template = template(&source, request);
         check_size(&template, request.count as usize, self.view().apply_version())?;
         let spec = template.spec.get_or_insert_default();
