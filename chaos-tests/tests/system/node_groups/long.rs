@@ -148,6 +148,8 @@ async fn a_drain_with_a_deadline_saves_what_it_can_and_lists_the_rest() {
     ] {
         assert!(output.stdout.contains(expected), "{expected}: {output:?}");
     }
+    let queue = bossctl.succeed(&["queue"]).await;
+    assert!(queue.contains("large") && queue.contains("Resume"), "{queue}");
     filler.delete(Some(0)).await.unwrap();
     cluster.wait_until_deleted::<v1::Pod>("default", "filler").await;
     assert_continues(&small, &readings[0]).await;

@@ -5,7 +5,7 @@ use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{
-    Sandbox,
+    Client, PatchOptions, Sandbox,
     drain::{Drained, Judgement, uses_claim},
     sandbox::{self, SnapshotOptions},
 };
@@ -22,6 +22,7 @@ use boss_proto::{
 };
 use boss_raft::state::feasible::ResourceAmounts;
 use futures_util::{StreamExt, future::join_all, stream};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::{decide, evict, key_of, list_pods, moves::CONCURRENT_MOVES_MAX, snapshots};
@@ -39,6 +40,9 @@ use crate::{
 
 /// The last fifth of the time, and at most this much, is for listing what is left.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a sandbox that found no room stays in the queue. Without a timeout, it would wait only
+/// for the node that stores it.
+const RESUME_TIMEOUT_SECONDS: u32 = 3_600;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The evacuation of one node.
@@ -134,7 +138,7 @@ impl Evacuation<'_> {
     async fn save_pod(&self, pod: &Pod) {
         let key = key_of(pod);
         let sandbox = self.session.sandbox_of(pod);
-        match Box::pin(relocate(&sandbox)).await {
+        match Box::pin(relocate(&sandbox, &self.session.client)).await {
             Ok(outcome) => return terminal::print(&format!("pods/{} {outcome}\n", key.name)),
             Err(error) => self.note(&key, error.to_string()),
         }
@@ -236,19 +240,20 @@ impl Evacuation<'_> {
 
 /// Takes the pod off its node with its memory, and says where it is now. If no node has room to run
 /// it, it is hibernated, and then needs only disk space or the bucket.
-async fn relocate(sandbox: &Sandbox) -> Result<String, sandbox::Error> {
+async fn relocate(sandbox: &Sandbox, client: &Client) -> Result<String, sandbox::Error> {
     let node_of = |pod: Pod| pod.spec.unwrap_or_default().node_name;
     let is_unschedulable =
         |error: &sandbox::Error| error.to_string().contains(Reason::Unschedulable.as_str());
     let automatic = sandbox.clone().field_manager(inodes::DRAIN_FIELD_MANAGER);
-    match automatic.move_to(None).await {
+    let was_running = match automatic.move_to(None).await {
         Err(error) if is_unschedulable(&error) => {
-            if hibernation::run_state(&sandbox.pod().await?) == Some(RunState::Stopped) {
-                return Err(error);
+            match hibernation::run_state(&sandbox.pod().await?) {
+                Some(RunState::Stopped) => return Err(error),
+                state => state == Some(RunState::Running),
             }
         }
         moved => return Ok(format!("moved to {}", node_of(moved?))),
-    }
+    };
     automatic.hibernate(None).await?;
     // This move also refuses a pod that relies on inode numbers, which the bucket would change too.
     match automatic.move_to(None).await {
@@ -258,7 +263,22 @@ async fn relocate(sandbox: &Sandbox) -> Result<String, sandbox::Error> {
             sandbox.hibernate(Some(Location::Bucket)).await?;
             Ok("hibernated into the bucket".to_owned())
         }
-        moved => Ok(format!("hibernated and moved to {}", node_of(moved?))),
+        moved => {
+            let node = node_of(moved?);
+            // Otherwise queued pods would take every free place, and each wake would fail.
+            let request = json!({ "resume": true, "timeoutSeconds": RESUME_TIMEOUT_SECONDS });
+            let resume = json!({ "spec": { "queue": request } });
+            let options = PatchOptions::default();
+            if was_running
+                && let Err(error) = Box::pin(client.patch(sandbox.key(), &resume, &options)).await
+            {
+                terminal::note(&format!(
+                    "warning: cannot queue {} to resume: {error}",
+                    sandbox.key()
+                ));
+            }
+            Ok(format!("hibernated and moved to {node}"))
+        }
     }
 }
 
