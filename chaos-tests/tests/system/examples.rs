@@ -16,7 +16,7 @@ use boss_proto::v1;
 use crate::containers;
 
 /// The examples whose results `check_all` verifies.
-const TESTED_EXAMPLES: [&str; 20] = [
+const TESTED_EXAMPLES: [&str; 21] = [
     "backup.yaml",
     "config-map.yaml",
     "container-pod.yaml",
@@ -25,6 +25,7 @@ const TESTED_EXAMPLES: [&str; 20] = [
     "job.yaml",
     "limits.yaml",
     "namespace.yaml",
+    "node-group.yaml",
     "process-pod.yaml",
     "rbac.yaml",
     "restarting.yaml",
@@ -139,6 +140,7 @@ async fn check_all(cluster: &Cluster) {
     check_workloads(cluster, &bossctl).await;
     check_service(cluster, &bossctl).await;
     check_pool_and_runtime_class(&bossctl).await;
+    assert!(bossctl.succeed(&["get", "nodegroups"]).await.contains("workers"));
     check_transaction(&bossctl).await;
     for name in TESTED_EXAMPLES {
         bossctl.succeed(&["delete", "-f", &manifests::example(name)]).await;
