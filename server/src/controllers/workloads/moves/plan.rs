@@ -267,7 +267,13 @@ fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> 
         }
         return Some(enter(pod.clone(), progress, MovePhase::Transferring, None));
     }
-    match Copies::ahead(view, record, &progress).progress(view, now_ms) {
+    // A node that is short of memory cannot wait for a copy over the network.
+    let copied = if progress.id.starts_with(super::memory_pressure::MOVE_ID_PREFIX) {
+        Progress::Ready
+    } else {
+        Copies::ahead(view, record, &progress).progress(view, now_ms)
+    };
+    match copied {
         Progress::Missing(snapshots) => Some(Step::Create(snapshots)),
         Progress::Pending => None,
         Progress::Failed(problem) => Some(fail(pod, "TransferFailed", problem)),

@@ -20,6 +20,10 @@ use crate::controllers::{
 
 /// A running pod on node a that is asked to move.
 fn moving_pod() -> TestCluster {
+    pod_with_move("1")
+}
+
+fn pod_with_move(id: &str) -> TestCluster {
     let node =
         |name| node(name, "").replace("healthy: true", "healthy: true, features: [hibernate]");
     let pod = "kind: Pod\nmetadata: {name: p}\nspec: {containers: [{command: [/bin/true]}]}";
@@ -27,7 +31,7 @@ fn moving_pod() -> TestCluster {
     cluster.bind("p", "a").unwrap();
     report(&mut cluster, "Running", "");
     cluster.edit::<Pod>("p", |pod| {
-        pod.metadata.as_mut().unwrap().annotations.insert(MOVE_REQUEST.to_owned(), "1".to_owned());
+        pod.metadata.as_mut().unwrap().annotations.insert(MOVE_REQUEST.to_owned(), id.to_owned());
     });
     settle(&mut cluster);
     cluster
@@ -141,6 +145,14 @@ fn a_pod_is_replaced_only_after_its_node_has_reported_the_hibernation() {
     report(&mut cluster, "Running", "");
     settle(&mut cluster);
     assert_eq!((&*summary(&cluster), needed_snapshots(&cluster)), ("b Running Succeeded", 0));
+}
+
+#[test]
+fn a_move_under_memory_pressure_frees_the_memory_before_it_copies_anything() {
+    let mut cluster = pod_with_move(super::memory_pressure::MOVE_ID_PREFIX);
+    assert_eq!((&*summary(&cluster), needed_snapshots(&cluster)), ("a Hibernated Transferring", 0));
+    transfer(&mut cluster);
+    assert_eq!(summary(&cluster), "b Running Restoring");
 }
 
 #[test]
