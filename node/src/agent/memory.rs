@@ -16,11 +16,12 @@ use std::{
 };
 
 use boss_base::metric_definitions::node::DELAYED_STARTS;
-use boss_proto::{ids::Uid, intent::PodPhase, lifetime, v1};
+use boss_proto::{hibernation, ids::Uid, intent::PodPhase, lifetime, v1};
 use boss_sandbox::spec::Limits;
 use tokio::sync::watch;
 
 pub(crate) use self::manager::MemoryManager;
+use self::policy::Headroom;
 
 /// The interval between starts while memory is short.
 const START_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,11 +37,20 @@ struct Inner {
     has_pod_changed: AtomicBool,
     measurement: watch::Sender<Measurement>,
     start_queue: tokio::sync::Mutex<()>,
+    wakes: Mutex<BTreeMap<Uid, DelayedWake>>,
+}
+
+/// A hibernated pod that waits for memory.
+#[derive(Default)]
+struct DelayedWake {
+    needed_bytes: u64,
+    attempts: u32,
 }
 
 #[derive(Default)]
 struct Measurement {
     report: Option<v1::NodeMemory>,
+    headroom: Headroom,
     swappable_bytes: u64,
 }
 
@@ -53,6 +63,9 @@ impl Measurement {
 impl MemoryState {
     /// Records the current object of a pod, or its deletion.
     pub(crate) fn track(&self, uid: &Uid, pod: Option<&Arc<v1::Pod>>) {
+        if pod.is_none_or(|pod| hibernation::is_requested(pod)) {
+            self.wakes().remove(uid);
+        }
         let Some(pod) = pod else { return drop(self.pods().remove(uid)) };
         let previous = self.pods().insert(uid.clone(), Arc::clone(pod));
         let state = |pod: &v1::Pod| (PodPhase::of(pod), lifetime::suspension(pod));
@@ -84,6 +97,31 @@ impl MemoryState {
         let mut measurements = self.0.measurement.subscribe();
         let relieved = measurements.wait_for(|measurement| !measurement.is_short());
         let _ = tokio::time::timeout(START_INTERVAL, relieved).await;
+    }
+
+    /// Checks whether a pod's checkpoint of `bytes` fits beside those that are being restored. If not,
+    /// the manager tries to make room, and the result is the number of checks that have failed.
+    pub(crate) fn delay_wake(&self, uid: &Uid, bytes: u64, restoring_bytes: u64) -> Option<u32> {
+        let previous = self.wakes().remove(uid).unwrap_or_default();
+        let Measurement { headroom, swappable_bytes, .. } = *self.0.measurement.borrow();
+        let needed_bytes = headroom.needed_to_restore(bytes);
+        if needed_bytes <= (headroom.free_bytes + swappable_bytes).saturating_sub(restoring_bytes) {
+            return None;
+        }
+        let pod = self.pods().get(uid).cloned()?;
+        let spec = pod.spec.as_ref()?;
+        let requests =
+            spec.containers.iter().map(|container| policy::request_bytes(spec, &container.name));
+        if bytes <= requests.sum::<Option<u64>>()? {
+            return None;
+        }
+        let attempts = previous.attempts.saturating_add(1);
+        self.wakes().insert(uid.clone(), DelayedWake { needed_bytes, attempts });
+        Some(attempts)
+    }
+
+    fn wakes(&self) -> MutexGuard<'_, BTreeMap<Uid, DelayedWake>> {
+        self.0.wakes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pods(&self) -> MutexGuard<'_, BTreeMap<Uid, Arc<v1::Pod>>> {

@@ -527,7 +527,7 @@ fn describe(exit: &Exit) -> String {
     let cause = match &exit.kind {
         ExitKind::Code(code) => format!("the sandbox exited with code {code}"),
         ExitKind::Signal { out_of_memory: true, .. } => {
-            "the kernel killed the sandbox at its memory limit".to_owned()
+            "the kernel killed the sandbox at its memory limit, or because its node had no memory left".to_owned()
         }
         ExitKind::Signal { number, .. } => format!("the sandbox was killed by signal {number}"),
         ExitKind::NotStarted { reason, message } => format!("{reason}: {message}"),

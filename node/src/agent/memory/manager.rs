@@ -107,13 +107,18 @@ impl MemoryManager {
             self.scan(headroom, now);
         }
         let available = free_bytes + self.fitting_in_swap(|sandbox| sandbox.reclaimable_bytes);
-        self.set_short(available <= headroom.reserve(), now);
+        let for_wake = self.needed_for_wake(available, now);
+        let reserve = headroom.reserve().max(for_wake);
+        self.set_short(available <= reserve, now);
         if is_scan_due {
-            self.choose_victims((2 * headroom.reserve()).saturating_sub(available), now);
+            self.choose_victims(
+                (2 * headroom.reserve()).max(for_wake).saturating_sub(available),
+                now,
+            );
             self.throttle(headroom, available, now);
         }
         metrics::gauge!(MEMORY_AVAILABLE).set(available as f64);
-        self.publish(used_bytes, available.saturating_sub(headroom.reserve()));
+        self.publish(headroom, used_bytes, available.saturating_sub(reserve));
         self.prefetch(available);
         // Reclaim does not wait for its writes, and a long queue of them would stall every fsync.
         let is_disk_busy = usage.is_some_and(|usage| usage.swapping_out_bytes > RECLAIM_STEP / 2);
@@ -134,7 +139,7 @@ impl MemoryManager {
         let memory = &self.index.memory;
         if memory.0.has_pod_changed.swap(false, Ordering::Relaxed) {
             let is_suspended = |pod: &Arc<v1::Pod>| lifetime::suspension(pod).is_some();
-            if self.sandboxes.iter().any(|sandbox| sandbox.is_throttled) {
+            if self.sandboxes.iter().any(|sandbox| sandbox.ceiling_bytes.is_some()) {
                 // A new sandbox could take the remaining memory.
                 self.next_scan_at =
                     Some(self.scanned_at + self.scan_cost * URGENT_SCAN_COST_FACTOR);
@@ -144,6 +149,9 @@ impl MemoryManager {
                 let is_needed = was_suspended || memory.pods().values().any(is_suspended);
                 self.next_scan_at = is_needed.then_some(now + self.scan_interval());
             }
+        }
+        if self.next_scan_at.is_none() && !memory.wakes().is_empty() {
+            self.next_scan_at = Some(self.scanned_at + self.scan_interval());
         }
         self.free_bytes_peak = self.free_bytes_peak.max(headroom.free_bytes);
         let growth = self.free_bytes_peak - headroom.free_bytes;
@@ -209,6 +217,17 @@ impl MemoryManager {
         self.sandboxes.iter().map(bytes).sum::<u64>().min(self.swap.free_bytes)
     }
 
+    /// The memory that the smallest delayed wake needs, or 0 if hibernating idle pods cannot free it.
+    fn needed_for_wake(&self, available: u64, now: Duration) -> u64 {
+        let smallest = self.index.memory.wakes().values().map(|wake| wake.needed_bytes).min();
+        let victims = self.sandboxes.iter().filter(|sandbox| {
+            (sandbox.sample.is_idle() || sandbox.victim_since.is_some())
+                && sandbox.can_be_victim(now)
+        });
+        let freed = victims.map(|sandbox| sandbox.sample.usage.resident_bytes);
+        smallest.filter(|needed| *needed <= available + freed.sum::<u64>()).unwrap_or(0)
+    }
+
     fn set_short(&mut self, is_short: bool, now: Duration) {
         if is_short && self.short_since.is_none() {
             tracing::warn!("memory is short; delaying starts");
@@ -217,6 +236,9 @@ impl MemoryManager {
         } else if !is_short && self.short_since.take().is_some() {
             tracing::info!("memory is no longer short");
             self.victims.clear();
+        }
+        // A wake must not wait again and again for a pod that cannot be hibernated.
+        if !is_short && self.index.memory.wakes().is_empty() {
             self.sandboxes.iter_mut().for_each(|sandbox| sandbox.victim_since = None);
         }
     }
@@ -303,16 +325,19 @@ impl MemoryManager {
             && self.sandboxes.iter().any(|sandbox| sandbox.can_be_victim(now));
         for sandbox in &mut self.sandboxes {
             let is_throttled = is_needed && !hibernation::is_requested(&sandbox.pod);
-            if !(is_throttled && sandbox.is_throttled && self.short_since.is_some()) {
-                let Sample { usage, request_bytes, .. } = sandbox.sample;
-                let ceiling = (usage.total_bytes + growth_max).max(request_bytes);
-                sandbox.memory.throttle_memory(is_throttled.then_some(ceiling));
+            let Sample { usage, request_bytes, .. } = sandbox.sample;
+            let kept = sandbox.ceiling_bytes.filter(|_| self.short_since.is_some());
+            let ceiling = is_throttled
+                .then(|| kept.unwrap_or(usage.total_bytes + growth_max).max(request_bytes));
+            // Writing the same ceiling again would block while the kernel tries to reclaim.
+            if kept.is_none() || ceiling != kept {
+                sandbox.memory.throttle_memory(ceiling);
             }
-            sandbox.is_throttled = is_throttled;
+            sandbox.ceiling_bytes = ceiling;
         }
     }
 
-    fn publish(&self, used_bytes: u64, available_bytes: u64) {
+    fn publish(&self, headroom: Headroom, used_bytes: u64, available_bytes: u64) {
         let memory = &self.index.memory;
         let swapped: u64 =
             self.sandboxes.iter().map(|sandbox| sandbox.sample.usage.swapped_bytes).sum();
@@ -329,6 +354,7 @@ impl MemoryManager {
                 expected_pod_bytes,
                 victims,
             }),
+            headroom,
             swappable_bytes: self.fitting_in_swap(|sandbox| sandbox.sample.swappable_bytes()),
         });
     }

@@ -8,6 +8,9 @@ use boss_sandbox::cgroup::MemoryUsage;
 /// How long a sandbox must have used almost no CPU before it counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 const FREE_TARGET_MAX: u64 = 2 << 30;
+/// The highest `oom_score_adj`, and the lowest that the kubelet gives a Burstable container.
+const OOM_SCORE_ADJ_MAX: i32 = 1_000;
+const OOM_SCORE_ADJ_MIN: i32 = 3;
 
 /// The free memory of the node.
 #[derive(Debug, Clone, Copy, Default)]
@@ -32,6 +35,11 @@ impl Headroom {
     /// The node is short of memory if less than this is free or can be reclaimed.
     pub(super) fn reserve(self) -> u64 {
         self.free_target() / 2
+    }
+
+    /// The memory that must be free or swappable to restore a checkpoint. An empty node accepts any.
+    pub(super) fn needed_to_restore(self, bytes: u64) -> u64 {
+        (bytes + bytes.min(self.reserve())).min(self.allocatable_bytes - self.reserve())
     }
 
     fn free_target(self) -> u64 {
@@ -76,6 +84,17 @@ impl Sample {
         let kept = if self.is_suspended { 0 } else { self.request_bytes };
         let excess = self.usage.resident_bytes.saturating_sub(kept);
         if self.may_swap() { excess.min(self.usage.swappable_bytes) } else { 0 }
+    }
+
+    /// The score that makes the OOM killer prefer any process of a sandbox above its request, however
+    /// small. The `initial` score does not follow a resize.
+    pub(super) fn oom_score_adj(&self, initial: i32, headroom: Headroom) -> i32 {
+        if self.exceeds_request() {
+            return OOM_SCORE_ADJ_MAX;
+        }
+        let thousandths = self.request_bytes.div_ceil((headroom.allocatable_bytes / 1_000).max(1));
+        let score = OOM_SCORE_ADJ_MAX - i32::try_from(thousandths).unwrap_or(i32::MAX);
+        score.max(OOM_SCORE_ADJ_MIN).min(initial)
     }
 
     /// The order in which sandboxes give up memory; the lowest is first.
@@ -145,6 +164,20 @@ mod tests {
             prop_assert!(resident_bytes - sample.swappable_bytes() >= request_bytes.min(resident_bytes));
             let borrows = (request_bytes + 1..=limit).contains(&(resident_bytes + swapped_bytes));
             prop_assert_eq!(sample.may_swap(), has_swap && borrows);
+        }
+
+        #[test]
+        fn the_oom_killer_prefers_the_smallest_sandbox_above_its_request_to_any_within_it(
+            request_bytes in 0..990_000_u64,
+            initial in -997..=1_000,
+        ) {
+            let headroom = Headroom { allocatable_bytes: 1_000_000, free_bytes: 0 };
+            let badness = |resident_bytes: u64, request_bytes| {
+                let usage = MemoryUsage { resident_bytes, ..Default::default() };
+                let sample = Sample { usage, request_bytes, ..Sample::default() };
+                resident_bytes.cast_signed() + 1_000 * i64::from(sample.oom_score_adj(initial, headroom))
+            };
+            prop_assert!(badness(request_bytes, request_bytes) < badness(1, 0));
         }
     }
 

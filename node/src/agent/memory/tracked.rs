@@ -16,7 +16,6 @@ use crate::agent::{activity::Activity, sandbox::Sandbox};
 const ACTIVE_CPU_DIVISOR: u32 = 20;
 /// How long the node waits for a pod to be hibernated or moved before it gives up on that pod.
 const VICTIM_TIMEOUT: Duration = Duration::from_secs(60);
-const OOM_SCORE_ADJ_MAX: i32 = 1_000;
 
 /// A running sandbox.
 pub(super) struct Tracked {
@@ -24,8 +23,9 @@ pub(super) struct Tracked {
     pub(super) pod: Arc<v1::Pod>,
     groups: Vec<Cgroup>,
     pub(super) memory: Cgroup,
+    /// The score with which its processes start.
     oom_score_adj: i32,
-    is_oom_score_raised: bool,
+    written_oom_score_adj: Option<i32>,
     pub(super) activity: Activity,
     /// The pod's use counter at the last scan.
     uses: Option<u64>,
@@ -35,7 +35,8 @@ pub(super) struct Tracked {
     pub(super) reclaimable_bytes: u64,
     /// What was in swap when the sandbox was last idle; 0 after a prefetch.
     pub(super) swapped_bytes_peak: u64,
-    pub(super) is_throttled: bool,
+    /// The usage above which it is throttled.
+    pub(super) ceiling_bytes: Option<u64>,
     pub(super) victim_since: Option<Duration>,
 }
 
@@ -48,14 +49,14 @@ impl Tracked {
             memory: plan.cgroups.iter().find(|group| group.memory_usage().is_some())?.clone(),
             groups: plan.cgroups,
             oom_score_adj: plan.spec.limits.oom_score_adj,
-            is_oom_score_raised: false,
+            written_oom_score_adj: None,
             activity,
             uses: None,
             cpu_time: None,
             sample: Sample::default(),
             reclaimable_bytes: 0,
             swapped_bytes_peak: 0,
-            is_throttled: false,
+            ceiling_bytes: None,
             victim_since: None,
         })
     }
@@ -71,9 +72,11 @@ impl Tracked {
         let usage = self.memory.memory_usage()?;
         let cpu_time = self.groups.iter().find_map(cgroup::cpu_time);
         let cpu_used = cpu_time.zip(self.cpu_time).map(|(now, before)| now.saturating_sub(before));
-        // A command that waits, for a model or for input, does not make its sandbox active.
-        let is_idle =
-            !self.was_used() && cpu_used.is_some_and(|used| used <= elapsed / ACTIVE_CPU_DIVISOR);
+        // A command that waits, for a model or for input, does not make its sandbox active. One that
+        // waits for swap does, although it uses as little CPU.
+        let is_idle = !self.was_used()
+            && !policy::is_swapping_in(usage.swapped_bytes, self.sample.usage.swapped_bytes)
+            && cpu_used.is_some_and(|used| used <= elapsed / ACTIVE_CPU_DIVISOR);
         let request = policy::request_bytes(spec, container).or(usage.limit_bytes);
         self.cpu_time = cpu_time;
         self.uses = self.activity.uses();
@@ -103,16 +106,15 @@ impl Tracked {
         let may_swap = sample.may_swap() && (headroom.is_contended() || sample.is_suspended);
         self.memory.protect_memory(sample.request_bytes);
         self.memory.set_swap_limit(if may_swap { sample.usage.limit_bytes } else { Some(0) });
-        // The OOM killer compares processes, and would overlook a sandbox with many small ones.
-        let is_raised = headroom.is_contended() && sample.exceeds_request();
-        if is_raised != self.is_oom_score_raised || (is_raised && !sample.is_idle()) {
-            self.memory.set_oom_score_adj(if is_raised {
-                OOM_SCORE_ADJ_MAX
-            } else {
-                self.oom_score_adj
-            });
+        let score =
+            headroom.is_contended().then(|| sample.oom_score_adj(self.oom_score_adj, headroom));
+        // An active sandbox can have new commands, which start with the initial score.
+        let is_outdated =
+            !sample.is_idle() && score.is_some_and(|score| score != self.oom_score_adj);
+        if score != self.written_oom_score_adj || is_outdated {
+            self.memory.set_oom_score_adj(score.unwrap_or(self.oom_score_adj));
         }
-        self.is_oom_score_raised = is_raised;
+        self.written_oom_score_adj = score;
     }
 
     pub(super) fn can_be_victim(&self, now: Duration) -> bool {
