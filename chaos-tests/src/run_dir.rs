@@ -98,14 +98,13 @@ impl Drop for RunDir {
     }
 }
 
-/// Kills all processes of a run and removes their cgroups and networks. The directory itself stays.
+/// Kills all processes of a run and removes their cgroups, networks and mounts. The directory stays.
 pub fn clean_up(run: &Path) {
     cgroups::thaw_groups_of(run);
     kill_processes_of(run);
     remove_sandbox_cgroups(run);
     cgroups::remove_groups_of(run);
-    remove_networks_of(run);
-    remove_image_mounts_of(run);
+    remove_host_state_of(run);
 }
 
 /// Starts the janitor, which cleans up if this process is killed; it notices when a pipe from us
@@ -197,8 +196,9 @@ fn find_files(name: &str, dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Removes the pod networks of a run's agents, whose ids are in their state directories.
-pub(crate) fn remove_networks_of(run: &Path) {
+/// Removes what a run's agents keep outside their state directories: pod networks, in-memory and
+/// image volumes, and the mounts of lazily loaded images.
+pub(crate) fn remove_host_state_of(run: &Path) {
     for owner in find_files("node.json", run) {
         let owner: serde_json::Value = fs::read(owner)
             .ok()
@@ -206,17 +206,35 @@ pub(crate) fn remove_networks_of(run: &Path) {
             .unwrap_or_default();
         if let Some(id) = owner["id"].as_str() {
             networks::remove(id);
+            let parents = ["/run", "/dev/shm"].map(PathBuf::from).into_iter();
+            for parent in parents.chain(env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from)) {
+                remove_with_mounts(&parent.join(format!("boss-volumes-{id}")));
+            }
+        }
+    }
+    for mounts in find_files("image-mounts", run).iter().flat_map(fs::read_link) {
+        unmount(&mounts);
+        let _ = fs::remove_dir(mounts);
+    }
+}
+
+/// Unmounts everything below a directory, and removes it unless a mount is left.
+fn remove_with_mounts(dir: &Path) {
+    let mount_points = || -> Vec<PathBuf> {
+        let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        let paths = table.lines().rev().filter_map(|line| line.split(' ').nth(1));
+        paths.map(PathBuf::from).filter(|path| path.starts_with(dir)).collect()
+    };
+    if dir.exists() {
+        mount_points().iter().for_each(|path| unmount(path));
+        if mount_points().is_empty() {
+            fs::remove_dir_all(dir).ok();
         }
     }
 }
 
-/// Removes the mounts of lazily loaded images that killed agents have left.
-pub(crate) fn remove_image_mounts_of(run: &Path) {
-    for mounts in find_files("image-mounts", run).iter().flat_map(fs::read_link) {
-        let _ =
-            networks::run_quietly(std::process::Command::new("umount").arg("--lazy").arg(&mounts));
-        let _ = fs::remove_dir(mounts);
-    }
+fn unmount(path: &Path) {
+    let _ = networks::run_quietly(Command::new("umount").arg("--lazy").arg(path));
 }
 
 /// Kills every process of a run and their descendants. Does so twice, because a process may fork

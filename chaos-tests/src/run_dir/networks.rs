@@ -1,7 +1,7 @@
 //! Removes the pod networks that killed agents leave on this machine: firewall rules, links, and
 //! directories under /run. An agent that exits normally does that itself.
 
-use std::{fs, io, path::Path, process::Command};
+use std::{io, path::Path, process::Command};
 
 use crate::net::namespaces::run;
 
@@ -12,13 +12,6 @@ const RUN: &str = "/run";
 pub(super) fn remove(id: &str) {
     let dir = Path::new(RUN).join(format!("boss-net-{id}"));
     let Some(short) = id.get(..4).filter(|_| dir.exists()) else { return };
-    for namespace in fs::read_dir(dir.join("spaces")).into_iter().flatten().flatten() {
-        // A bind mount keeps the namespace alive, and it may be in another mount namespace.
-        let _ = run_quietly(Command::new("umount").arg("--lazy").arg(namespace.path()));
-    }
-    if dir.join("proxy").exists() {
-        let _ = run_quietly(Command::new("umount").arg("--lazy").arg(dir.join("proxy")));
-    }
     let name = format!("boss{short}");
     for table in [name.clone(), format!("{name}_services")] {
         let _ = run_quietly(Command::new("nft").args(["delete", "table", "inet", &table]));
@@ -26,7 +19,7 @@ pub(super) fn remove(id: &str) {
     for link in [format!("{name}x"), name] {
         let _ = run_quietly(Command::new("ip").args(["link", "delete", &link]));
     }
-    fs::remove_dir_all(&dir).ok();
+    super::remove_with_mounts(&dir);
 }
 
 pub(super) fn run_quietly(command: &mut Command) -> io::Result<()> {

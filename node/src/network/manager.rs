@@ -35,6 +35,8 @@ use super::{
 pub(super) const NETNS_DIR: &str = "spaces";
 /// The subdirectory with the namespaces that other pods have joined, by the uid of their owner.
 pub(super) const SHARED_DIR: &str = "shared";
+/// The network namespace file of the self-test. An agent that exits during it leaves the mount.
+pub(super) const SELF_TEST_FILE: &str = "trial";
 /// The subdirectory with each pod's assignment.
 pub(super) const PODS_DIR: &str = "pods";
 /// The file with the host's setup, which applies to all networks.
@@ -453,6 +455,7 @@ impl NetworkManager {
                 netns::remove(&path)?;
             }
         }
+        netns::remove(&self.dir.join(SELF_TEST_FILE))?;
         self.unmount_proxy_files();
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     Peers, Range,
     host::{self, Host},
-    manager::NetworkManager,
+    manager::{NetworkManager, SELF_TEST_FILE},
     netns,
     reconciler::Reconciler,
     rules::Rules,
@@ -251,7 +251,7 @@ pub(super) fn self_test(shared: &NetworkManager) -> io::Result<()> {
     if !has_tproxy {
         host::load_ruleset(&Rules { policies: BTreeMap::new(), ..rules }.text())?;
     }
-    let pin = shared.dir.join("trial");
+    let pin = shared.dir.join(SELF_TEST_FILE);
     // An interrupted self-test may have left its file.
     netns::remove(&pin)?;
     let result = netns::create(&host, 0, &pin).and_then(|()| netns::remove(&pin));

@@ -104,8 +104,7 @@ impl Host {
     /// Replaces the disk of a node that is powered off with an empty one.
     pub(in crate::explore) fn replace_disk(&self) -> io::Result<()> {
         run_dir::remove_sandbox_cgroups(&self.disk);
-        run_dir::remove_networks_of(&self.disk);
-        run_dir::remove_image_mounts_of(&self.disk);
+        run_dir::remove_host_state_of(&self.disk);
         run(Command::new("umount").arg("--lazy").arg(&self.disk))?;
         self.mount_disk()
     }
