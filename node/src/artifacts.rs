@@ -177,8 +177,8 @@ struct Store {
     unpacking: Semaphore,
     clients: Clients,
     downloads: Mutex<Downloads>,
-    /// The layers of private images whose pull has not finished, each with its repository.
-    private_layers: Mutex<std::collections::BTreeSet<(Digest, String)>>,
+    /// The layers that unfinished pulls have downloaded, each with the access to its image.
+    downloaded: Mutex<BTreeMap<Digest, Access>>,
     /// One lock for each image and blob that is being transferred from another node.
     transfers: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     changed: watch::Sender<()>,
@@ -238,7 +238,7 @@ impl Images {
             unpacking,
             clients,
             downloads: Mutex::default(),
-            private_layers: Mutex::default(),
+            downloaded: Mutex::default(),
             transfers: Mutex::default(),
             changed: watch::Sender::default(),
             collected: broadcast::Sender::new(UNREPORTED_REMOVALS_MAX),

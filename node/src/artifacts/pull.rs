@@ -205,10 +205,6 @@ impl Images {
         missing.retain(|(layer, _)| !self.may_reuse(layer, name, &caller));
         self.make_room(missing.iter().map(|(_, packed)| packed.size).sum()).await?;
         missing.retain(|(layer, _)| !self.may_reuse(layer, name, &caller));
-        let private = missing.iter().filter(|_| record.access != Access::Anybody);
-        let private: Vec<(Digest, String)> =
-            private.map(|(layer, _)| (Digest::clone(layer), repository_prefix(name))).collect();
-        lock(&self.0.private_layers).extend(private.iter().cloned());
         let fetched = missing.iter().map(|(layer, packed)| {
             self.fetch_layer(layer, packed, &repository, &record.access, progress)
         });
@@ -217,7 +213,7 @@ impl Images {
         record.size_bytes =
             stacked.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum();
         self.put(Record { layers: stacked, ..record }).await?;
-        lock(&self.0.private_layers).retain(|entry| !private.contains(entry));
+        lock(&self.0.downloaded).retain(|layer, _| !layers.contains(layer));
         if let Some(lease) = lease {
             self.index_pulled(*lease, layers);
         }
@@ -225,12 +221,12 @@ impl Images {
     }
 
     /// Whether a pull may use the node's copy of a layer. A digest is no proof of access, so a layer
-    /// of another tenant's private image is downloaded again with the caller's credentials.
+    /// of another tenant's private image is downloaded again with the caller's credentials. So is
+    /// a layer of unknown origin, such as one that an earlier agent has left.
     fn may_reuse(&self, layer: &Digest, name: &Reference, caller: &Access) -> bool {
         let repository = repository_prefix(name);
-        let is_pulled_by_other = lock(&self.0.private_layers)
-            .iter()
-            .any(|(other, owner)| other == layer && *owner != repository);
+        let is_downloaded =
+            lock(&self.0.downloaded).get(layer).is_some_and(|access| access.includes(caller));
         let is_accessible = |record: &Record| match &record.snapshot {
             Some(snapshot) => {
                 let base = &snapshot.content.private_base;
@@ -241,11 +237,8 @@ impl Images {
                     || record.names.iter().any(|name| name.starts_with(&repository))
             }
         };
-        let index = self.index();
-        let images = || index.all().filter(|record| record.layers.contains(layer));
-        let is_allowed =
-            (images().next().is_none() && !is_pulled_by_other) || images().any(is_accessible);
-        drop(index);
+        let is_allowed = is_downloaded
+            || self.index().all().filter(|record| record.layers.contains(layer)).any(is_accessible);
         is_allowed && self.layers().size_bytes(layer).is_some()
     }
 
@@ -303,8 +296,13 @@ impl Images {
         }
         let counts = Layer::with_size(packed.size);
         progress.add(counts.clone());
-        let fetching =
-            self.clone().fetch(layer.clone(), packed.clone(), repository.clone(), counts.clone());
+        let fetching = self.clone().fetch(
+            layer.clone(),
+            packed.clone(),
+            repository.clone(),
+            access.clone(),
+            counts.clone(),
+        );
         let download = (Box::pin(fetching) as FetchFuture).shared();
         if let Some(weak) = download.downgrade() {
             downloads.insert(key, (weak, counts));
@@ -318,20 +316,22 @@ impl Images {
         layer: Digest,
         packed: Descriptor,
         repository: Arc<Repository>,
+        access: Access,
         counts: Layer,
     ) -> Result<(), Error> {
         let _permit = self.unpacking().await?;
         let (chunks, received) = mpsc::channel(CHUNKS_MAX);
         let received = ChunkReader::new(received, packed.size);
         let store = self.clone();
-        let digest = packed.digest.clone();
-        let add = move || store.add_layer_blocking(&layer, Some(&digest), received);
+        let (name, digest) = (layer.clone(), packed.digest.clone());
+        let add = move || store.add_layer_blocking(&name, Some(&digest), received);
         let adding = self.run_blocking("image-unpack", add);
         let (downloaded, added) = join(repository.download(&packed, &counts, chunks), adding).await;
         // Report the download's error first: it also aborts the unpacking, whose error lacks the
         // cause.
         downloaded?;
         added?;
+        lock(&self.0.downloaded).insert(layer, access);
         counts.mark_done();
         Ok(())
     }
