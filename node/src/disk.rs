@@ -183,6 +183,13 @@ impl Ledger {
         Disk::of(dir).is_ok_and(|disk| self.try_reserve(&disk, bytes).is_some())
     }
 
+    /// The number of bytes that fit on the disk of `dir` without the removal of anything.
+    pub(crate) fn available_bytes(&self, dir: &Path) -> u64 {
+        const EXCESSIVE: u64 = 1 << 60;
+        let lacking = |disk: Disk<'_>| disk.lacking(EXCESSIVE + self.reserved(disk.device));
+        Disk::of(dir).map_or(0, |disk| EXCESSIVE.saturating_sub(lacking(disk)))
+    }
+
     /// Makes room for the next `bytes` of a stream, which must ask again before it writes more.
     pub(crate) async fn ensure(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         self.reserve(dir, bytes).await.map(drop)

@@ -75,6 +75,7 @@ impl Lazy {
 
     fn activate(&self, layer: &Arc<LazyLayer>, device: Device) -> Arc<Device> {
         let device = Arc::new(device);
+        lock(&layer.state).is_complete = false;
         lock(&layer.state).device = Some(Arc::clone(&device));
         lock(&self.active).insert(layer.name.clone(), (Arc::clone(layer), Arc::clone(&device)));
         device

@@ -66,6 +66,8 @@ pub(in crate::artifacts) struct State {
     pub(in crate::artifacts) readahead: Readahead,
     pub(in crate::artifacts) places: Option<Arc<Places>>,
     pub(in crate::artifacts) last_used_s: u64,
+    /// Whether all content was requested for a pin, and none can have been evicted since.
+    pub(in crate::artifacts) is_complete: bool,
 }
 
 /// The file and the offset of each chunk in the unpacked copy of a layer.

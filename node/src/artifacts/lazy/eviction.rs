@@ -8,7 +8,7 @@ use boss_proto::disk::DataKind;
 use super::lock;
 use crate::{
     artifacts::{Digest, Error, Images, layers::LazyLayer},
-    disk::{Item, Owner, Part, Scope},
+    disk::{Item, Owner, Part, Reservation, Scope},
 };
 
 /// About the disk space of one file's metadata.
@@ -16,6 +16,7 @@ pub(super) const ENTRY_BYTES: usize = 512;
 /// Each container's start copies the node's mounts.
 const IDLE_MOUNTS_MAX: usize = 32;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each eviction lists the whole cache, so it frees at least one of this many parts.
 const PARTS: u64 = 8;
 
@@ -82,7 +83,12 @@ impl Images {
         let mut is_mounted = lock(&layer.is_mounted);
         let session = lock(&self.lazy().session).clone();
         let Some((session, _)) = session.zip(layer.device()) else { return true };
-        if self.uses().is_in_use(&layer.name) {
+        // A pull under another name can replace the layers of an image with equal ones. An adopted
+        // sandbox then holds those, but still reads this one.
+        let archive = self.layers().archive(&layer.name).map(|archive| archive.digest);
+        let equal = archive.iter().flat_map(|archive| self.layers().lazy.names_of(archive));
+        let mut names = equal.chain(archive.clone()).chain([layer.name.clone()]);
+        if names.any(|name| self.uses().is_in_use(&name)) {
             return false;
         }
         *is_mounted = false;
@@ -112,6 +118,7 @@ impl Images {
             } else {
                 Retention::Idle(lock(&layer.state).last_used_s)
             };
+            lock(&layer.state).is_complete &= retention >= keep;
             devices.push((device, retention));
         }
         self.lazy().cache.evict(bytes_max, &devices, keep)
@@ -123,7 +130,7 @@ impl Images {
     }
 
     /// Makes room for new content, within `images.cache_mib` and on the disk.
-    pub(super) async fn make_cache_room(&self, bytes: u64) -> Result<(), Error> {
+    pub(super) async fn make_cache_room(&self, bytes: u64) -> Result<Option<Reservation>, Error> {
         let limit = self.options().cache_bytes_max.unwrap_or(u64::MAX);
         if self.content_bytes() + bytes > limit {
             let _evicting = self.lazy().evicting.lock().await;
@@ -136,7 +143,11 @@ impl Images {
                     .await;
             }
         }
-        self.make_room(bytes).await
+        let dir = &self.settings().dir;
+        // The ledger may be unmounting a layer, which waits for the reads of that layer.
+        let reserved =
+            tokio::time::timeout(LEDGER_TIMEOUT, self.ledger().reserve(dir, bytes)).await;
+        reserved.ok().transpose().map_err(Error::io("write", dir))
     }
 
     async fn shrink_content(self, bytes_max: u64, keep: Retention) {
@@ -145,7 +156,8 @@ impl Images {
 
     /// The most content that is fetched ahead or pinned, which leaves room for reads.
     pub(super) fn background_bytes_max(&self) -> u64 {
-        self.options().cache_bytes_max.map_or(u64::MAX, |limit| limit / 4 * 3)
+        let disk = self.content_bytes() + self.ledger().available_bytes(&self.settings().dir);
+        self.options().cache_bytes_max.map_or(disk, |limit| limit.min(disk)) / 4 * 3
     }
 
     /// The pinned layers, as far as the cache can hold them.

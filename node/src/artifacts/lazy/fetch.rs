@@ -3,6 +3,7 @@
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{Arc, LazyLock},
+    time::Duration,
 };
 
 use boss_base::metric_definitions::node::IMAGE_FETCHED_BYTES;
@@ -20,6 +21,9 @@ const BATCH_CHUNKS_MAX: usize = 128;
 const CONCURRENT_BATCHES: usize = 4;
 /// The number of images through which a shared layer is requested. Each can take a minute to fail.
 const REMOTES_MAX: usize = 2;
+/// A read waits a minute for the eviction of a pod that has filled the disk.
+const DISK_FULL_RETRIES: u32 = 60;
+const DISK_FULL_INTERVAL: Duration = Duration::from_secs(1);
 /// The ids of an image's chunks do not depend on the secret.
 static IMAGE_KEY: LazyLock<Key> = LazyLock::new(|| Key::for_images(&[]));
 
@@ -123,11 +127,6 @@ impl Images {
         }
         let hashes: Vec<[u8; 32]> = missing.iter().map(|at| device.chunk(*at).hash).collect();
         let bytes: u64 = missing.iter().map(|at| device.chunk(*at).len).sum();
-        let room = Box::pin(self.make_cache_room(bytes)).await;
-        // A running sandbox may use the disk's reserve, as it does when it writes a file.
-        if cause != Cause::Read {
-            room?;
-        }
         let mut data = self.read_unpacked(layer, device, &missing).await.ok_or(Error::ShuttingDown);
         for remote in self.remotes_of(layer) {
             if data.is_err() {
@@ -135,16 +134,31 @@ impl Images {
             }
         }
         let data = data?;
-        let cause = match cause {
+        let label = match cause {
             Cause::Read => "read",
             Cause::Prefetch => "prefetch",
             Cause::Completion => "completion",
         };
-        metrics::counter!(IMAGE_FETCHED_BYTES, "cause" => cause).increment(bytes);
-        let (store, device) = (self.clone(), Arc::clone(device));
-        let write = move || store.lazy().cache.store(&device, &missing, &data);
-        let written = tokio::task::spawn_blocking(write).await.map_err(|_| Error::ShuttingDown)?;
-        written.map_err(Error::io("write", self.lazy().cache.dir()))
+        metrics::counter!(IMAGE_FETCHED_BYTES, "cause" => label).increment(bytes);
+        let fetched = Arc::new((missing, data));
+        let mut retries = if cause == Cause::Read { DISK_FULL_RETRIES } else { 0 };
+        loop {
+            let room = Box::pin(self.make_cache_room(bytes)).await;
+            // A running sandbox may use the disk's reserve, as it does when it writes a file.
+            let _reservation = if cause == Cause::Read { room.unwrap_or_default() } else { room? };
+            let (store, device, fetched) = (self.clone(), Arc::clone(device), Arc::clone(&fetched));
+            let write = move || store.lazy().cache.store(&device, &fetched.0, &fetched.1);
+            let written =
+                tokio::task::spawn_blocking(write).await.map_err(|_| Error::ShuttingDown)?;
+            match written.map_err(Error::io("write", self.lazy().cache.dir())) {
+                Err(Error::DiskFull(_)) if retries > 0 => retries -= 1,
+                result => return result,
+            }
+            if retries + 1 == DISK_FULL_RETRIES {
+                tracing::warn!("a read of a lazily loaded image waits for disk space");
+            }
+            tokio::time::sleep(DISK_FULL_INTERVAL).await;
+        }
     }
 
     /// Reads chunks from this node's own copy of the layer, if it has an intact one.

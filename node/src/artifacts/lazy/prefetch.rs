@@ -118,16 +118,14 @@ impl Images {
     /// Completes the pinned layers, one at a time.
     pub(super) async fn complete_pinned(self) {
         let mut seen = BTreeSet::new();
-        let mut complete = BTreeSet::new();
         loop {
             tokio::time::sleep(COMPLETION_INTERVAL).await;
             let pinned = self.pinned_layers();
-            complete.retain(|name| pinned.contains(name));
-            let due: Vec<Digest> = (&pinned & &seen).difference(&complete).cloned().collect();
-            for layer in self.lazy_layers(&due) {
-                match Box::pin(self.complete_layer(&layer)).await {
-                    Ok(()) => drop(complete.insert(layer.name.clone())),
-                    Err(error) => tracing::debug!(%error, "cannot complete a workload's image"),
+            for layer in self.lazy_layers(&Vec::from_iter(&pinned & &seen)) {
+                let was_complete = std::mem::replace(&mut lock(&layer.state).is_complete, true);
+                if !was_complete && let Err(error) = Box::pin(self.complete_layer(&layer)).await {
+                    lock(&layer.state).is_complete = false;
+                    tracing::debug!(%error, "cannot complete a workload's image");
                 }
             }
             seen = pinned;
@@ -158,6 +156,13 @@ impl Images {
         };
         let chunks = (0..device.chunk_count()).collect();
         Box::pin(self.fetch_chunks(layer, &device, chunks, Cause::Completion)).await
+    }
+}
+
+impl ImageGuard {
+    /// Undoes [`Images::pin_content`].
+    pub(crate) fn unpin_content(&mut self) {
+        self.pinned = None;
     }
 }
 

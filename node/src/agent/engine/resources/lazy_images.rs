@@ -11,18 +11,23 @@ use crate::artifacts::{ImageGuard, ReadFailure};
 const WORKLOAD_KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
 
 impl PodResources {
-    /// Records whether a workload owns the pod, and then pins the images that it has already.
+    /// Pins the images that a pod has already if a workload owns it, and unpins them when it ends.
     pub(super) fn track_workload(&self, uid: &Uid, pod: Option<&v1::Pod>) {
         let metadata = pod.and_then(|pod| pod.metadata.as_ref());
         let mut owners = metadata.iter().flat_map(|metadata| &metadata.owner_references);
         let mut workloads = self.workloads.lock().unwrap_or_else(PoisonError::into_inner);
-        if !owners.any(|owner| owner.controller && WORKLOAD_KINDS.contains(&&*owner.kind)) {
-            workloads.remove(uid);
-        } else if workloads.insert(uid.clone()) {
+        let status = pod.and_then(|pod| pod.status.as_ref());
+        let is_pinned = owners
+            .any(|owner| owner.controller && WORKLOAD_KINDS.contains(&&*owner.kind))
+            && status.is_none_or(|status| !matches!(&*status.phase, "Succeeded" | "Failed"));
+        let has_changed =
+            if is_pinned { workloads.insert(uid.clone()) } else { workloads.remove(uid) };
+        if has_changed {
             let mut sandboxes = self.lock();
             let own = sandboxes.iter_mut().filter(|(id, _)| id.uid == uid.as_str());
-            own.filter_map(|(_, allocation)| allocation.image.as_mut())
-                .for_each(|image| self.images.pin_content(image));
+            for image in own.filter_map(|(_, allocation)| allocation.image.as_mut()) {
+                if is_pinned { self.images.pin_content(image) } else { image.unpin_content() }
+            }
         }
     }
 
