@@ -17,7 +17,11 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, fstat, utimensat},
+    fs::{
+        AtFlags, CWD, FlockOperation, Timespec, Timestamps, XattrFlags, flock, fstat, getxattr,
+        listxattr, lsetxattr, utimensat,
+    },
+    io::Errno,
     process::{chdir, fchdir},
 };
 
@@ -30,6 +34,10 @@ use super::{
 /// The directory that files are copied to first, so that an interrupted copy is not mistaken for
 /// the volume's data.
 const STAGING: &str = ".boss-populating";
+/// The extended attributes that are copied. The others belong to the host.
+const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"system.posix_acl_", b"security.capability"];
+/// The kernel's limit for one value, and for the list of names.
+const XATTR_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns a writable mount of each volume to populate, with its target. The container's own mount
 /// may be read-only.
@@ -114,7 +122,7 @@ fn populate(source: &Path) -> io::Result<()> {
         fs::rename(entry.path(), entry.file_name())?;
     }
     fs::remove_dir(staging)?;
-    copy_attributes(&metadata, volume)
+    copy_attributes(source, &metadata, volume)
 }
 
 /// Copies directories, files, hard links and symlinks, which are not followed. Leaves out devices, sockets and pipes.
@@ -126,7 +134,7 @@ fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
 /// Copies the files, owner and mode of a directory that nothing uses into an empty one.
 pub fn copy_contents(source: &Path, target: &Path) -> io::Result<()> {
     copy_below(source, target)?;
-    copy_attributes(&fs::metadata(source)?, target)
+    copy_attributes(source, &fs::metadata(source)?, target)
 }
 
 fn copy_below(source: &Path, target: &Path) -> io::Result<()> {
@@ -136,20 +144,24 @@ fn copy_below(source: &Path, target: &Path) -> io::Result<()> {
     while let Some((source, target)) = pending.pop() {
         for entry in fs::read_dir(source)? {
             let entry = entry?;
-            let metadata = entry.metadata()?;
+            let metadata = match entry.metadata() {
+                // overlayfs lists the whiteouts of a directory that only one layer has.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata?,
+            };
             let copy = target.join(entry.file_name());
             if metadata.is_dir() {
                 DirBuilder::new().mode(0o700).create(&copy)?;
                 pending.push((entry.path(), copy.clone()));
-                directories.push((metadata, copy));
+                directories.push((entry.path(), metadata, copy));
             } else if metadata.is_symlink() {
                 symlink(fs::read_link(entry.path())?, &copy)?;
-                copy_attributes(&metadata, &copy)?;
+                copy_attributes(&entry.path(), &metadata, &copy)?;
             } else if let Some(first) = linked.get(&(metadata.dev(), metadata.ino())) {
                 fs::hard_link(first, &copy)?;
             } else if metadata.is_file() {
                 fs::copy(entry.path(), &copy)?;
-                copy_attributes(&metadata, &copy)?;
+                copy_attributes(&entry.path(), &metadata, &copy)?;
                 linked.extend(
                     (metadata.nlink() > 1).then(|| ((metadata.dev(), metadata.ino()), copy)),
                 );
@@ -157,20 +169,40 @@ fn copy_below(source: &Path, target: &Path) -> io::Result<()> {
         }
     }
     // Do this last, because creating files in a directory changes its mtime.
-    directories.iter().try_for_each(|(metadata, copy)| copy_attributes(metadata, copy))
+    directories
+        .iter()
+        .try_for_each(|(source, metadata, copy)| copy_attributes(source, metadata, copy))
 }
 
-fn copy_attributes(metadata: &Metadata, path: &Path) -> io::Result<()> {
+fn copy_attributes(source: &Path, metadata: &Metadata, path: &Path) -> io::Result<()> {
     match lchown(path, Some(metadata.uid()), Some(metadata.gid())) {
         // The user namespace of a rootless agent may not map this owner.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
         changed => changed?,
     }
     if !metadata.is_symlink() {
-        // Set the mode after the owner, because a chown clears setuid and setgid.
+        // Set these after the owner, because a chown clears capabilities, setuid and setgid.
+        copy_xattrs(source, path)?;
         fs::set_permissions(path, Permissions::from_mode(metadata.mode() & 0o7777))?;
     }
     let modified = Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() };
     let times = Timestamps { last_access: modified, last_modification: modified };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn copy_xattrs(source: &Path, target: &Path) -> io::Result<()> {
+    let mut buffer = vec![0_u8; XATTR_BYTES_MAX];
+    let length = listxattr(source, &mut buffer[..]).unwrap_or(0);
+    let names = buffer[..length].to_vec();
+    let is_copied = |name: &&[u8]| XATTR_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    for name in names.split(|byte| *byte == 0).filter(is_copied) {
+        let copied = getxattr(source, name, &mut buffer[..])
+            .and_then(|length| lsetxattr(target, name, &buffer[..length], XattrFlags::empty()));
+        match copied {
+            // The volume's file system or the user namespace does not allow this attribute.
+            Err(Errno::NOTSUP | Errno::PERM | Errno::ACCESS | Errno::INVAL | Errno::OVERFLOW) => {}
+            copied => copied?,
+        }
+    }
+    Ok(())
 }

@@ -452,7 +452,9 @@ impl FileSystem for Passthrough {
             return Err(Errno::NODATA.into());
         }
         let file = self.descriptor(inode)?;
-        let mut value = vec![0; XATTR_BYTES_MAX.min(size as usize)];
+        // A size of 0 asks for the length, which rustix does not return for an empty buffer.
+        let limit = if size == 0 { XATTR_BYTES_MAX } else { size as usize };
+        let mut value = vec![0; XATTR_BYTES_MAX.min(limit)];
         let length = match fs::getxattr(path(&file), name, &mut value[..]) {
             // Any other error would fail the guest's permission checks on a file system without
             // ACLs.
@@ -640,4 +642,22 @@ fn attributes(status: &Statx) -> stat64 {
         flags: 0,
     };
     attributes.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use fuse_backend_rs::api::filesystem::ROOT_ID;
+
+    use super::*;
+
+    #[test]
+    fn a_size_of_zero_returns_the_length_of_an_extended_attribute() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::setxattr(dir.path(), "user.name", b"value", XattrFlags::empty()).unwrap();
+        let server = Passthrough::new(File::open(dir.path()).unwrap().into());
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS).unwrap();
+        std::env::set_current_dir("/proc/self/fd").unwrap();
+        let reply = server.getxattr(&Context::default(), ROOT_ID, c"user.name", 0);
+        assert!(matches!(reply, Ok(GetxattrReply::Count(5))));
+    }
 }
