@@ -15,7 +15,7 @@ use boss_proto::{
 };
 use boss_raft::state::{View, rbac::Attributes};
 
-use super::{blobs::nodes_with_imported_image, is_ready, ready_first, usable_snapshot};
+use super::{CallError, blobs::nodes_with_imported_image, is_ready, ready_first, usable_snapshot};
 use crate::{
     admission::authorize, auth::Identity, error::Error, image_indexes::access, sessions::Sessions,
 };
@@ -111,7 +111,18 @@ impl Sessions {
         call: v1::PrepareCall,
     ) -> Result<v1::SnapshotAnswer, Error> {
         let exchange = Box::pin(self.exchange(caller, node, Body::Prepare(call))).await;
-        let (response, _) = exchange.map_err(|error| Error::NodeRefused(error.to_string()))?;
+        let (response, _) = exchange.map_err(|error| {
+            let view = self.deps.handle.view();
+            let stored = view.get(&Key::cluster(Kind::Node, node)).and_then(|record| record.node());
+            match error {
+                // The client retries while the agent reconnects. Another node would store the
+                // common files again.
+                CallError::Unreachable(message) if stored.is_some_and(is_ready) => {
+                    Error::Unavailable(message)
+                }
+                error => Error::NodeRefused(error.to_string()),
+            }
+        })?;
         match &*response.reason {
             "" => Ok(response),
             // An agent that does not know the call responds with NodeError.
