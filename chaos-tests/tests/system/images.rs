@@ -5,7 +5,8 @@ mod fixture;
 mod image_cache;
 mod image_volumes;
 mod indexes;
-mod lazy;
+pub(crate) mod lazy;
+mod leftovers;
 mod signatures;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};

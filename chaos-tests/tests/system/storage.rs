@@ -41,7 +41,7 @@ impl SmallDisk {
     }
 
     /// Writes a file of another program, so that this much stays free.
-    fn leave_free(&self, bytes: u64) {
+    pub(crate) fn leave_free(&self, bytes: u64) {
         let filler = self.0.join("filler");
         fs::write(&filler, "").unwrap();
         let disk = nix::sys::statvfs::statvfs(&self.0).unwrap();

@@ -17,8 +17,13 @@ pub(super) struct Fixture {
 impl Fixture {
     /// Starts the cluster. `config` is added to the configuration of each node.
     pub(super) async fn start(nodes: usize, auth: RegistryAuth, config: &str) -> Self {
-        let registry = Registry::start(auth).await.expect("the registry starts");
         let cluster = Cluster::prepare(Spec { nodes, ..Spec::default() });
+        Box::pin(Self::bring_up(cluster, auth, config)).await
+    }
+
+    /// Like [`Self::start`], for a cluster that the caller has prepared.
+    pub(super) async fn bring_up(cluster: Cluster, auth: RegistryAuth, config: &str) -> Self {
+        let registry = Registry::start(auth).await.expect("the registry starts");
         cluster.configure_nodes(config);
         registry.configure_nodes(&cluster).expect("the nodes have a configuration");
         shell_image::preload(cluster.layout()).expect("this machine has a shell");
@@ -58,6 +63,14 @@ impl Fixture {
     pub(super) async fn sh(&self, pod: &str, script: &str) -> String {
         self.cluster.wait_for_phase(pod, "Running").await;
         self.bossctl.succeed(&["exec", pod, "--", "sh", "-c", script]).await
+    }
+
+    pub(super) async fn wait_for_output(&self, line: &str, text: &str) {
+        let is_printed = async || {
+            let output = self.succeed(line).await;
+            wait::holds(output.contains(text), output)
+        };
+        self.cluster.wait(text, is_printed).await;
     }
 
     /// Waits until the node has, or does not have, the image.

@@ -5,7 +5,7 @@ use std::fs;
 use boss_chaos_tests::{
     manifests,
     registry::{LOGIN, RegistryAuth},
-    vms,
+    requirements, vms,
 };
 
 use super::{
@@ -99,4 +99,34 @@ mod long {
             assert_eq!(test.sh(provider, INSPECT).await, EXPECTED, "{provider}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_that_is_populated_from_an_image_gets_its_acls_and_no_whiteout() {
+    if !requirements::is_root() {
+        return;
+    }
+    let test = Box::pin(Fixture::start(1, RegistryAuth::Anonymous, "")).await;
+    // The ACL lets user 1000 read.
+    let script = r#"mkdir -m 755 bin data; cp /bin/busybox bin/sh; echo text >data/file; touch data/.wh.absent
+        python3 -c "import os, struct; os.setxattr('data/file', 'system.posix_acl_access',
+            struct.pack('<I' + 'HHi' * 5, 2, 1, 6, -1, 2, 4, 1000, 4, 0, -1, 16, 4, -1, 32, 0, -1))"
+        tar --xattrs --xattrs-include='*' -cf layer.tar bin data"#;
+    vms::run_script(test.registry.dir(), script, &[]).await;
+    let source = format!("tarball:{}/layer.tar", test.registry.dir().display());
+    let pod = serde_json::json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": { "name": "reader", "annotations": { "boss.dev/populate-volumes": "true" } },
+        "spec": {
+            "network": { "mode": "none" }, "volumes": [{ "name": "data", "emptyDir": {} }],
+            "securityContext": { "runAsUser": 1000, "runAsGroup": 1000 },
+            "containers": [{
+                "name": "main", "image": test.registry.push(&source, "acl:1").await.unwrap(),
+                "command": ["sh", "-c", "sleep 600"],
+                "volumeMounts": [{ "name": "data", "mountPath": "/data" }],
+            }],
+        },
+    });
+    test.apply(&pod.to_string()).await;
+    assert_eq!(test.sh("reader", "cat /data/*").await, "text\n");
 }

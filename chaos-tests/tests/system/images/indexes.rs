@@ -25,14 +25,6 @@ impl Fixture {
         assert!(text == data.files[file], "file {file} differs in pod {pod}");
     }
 
-    async fn wait_for_output(&self, line: &str, text: &str) {
-        let is_printed = async || {
-            let output = self.succeed(line).await;
-            wait::holds(output.contains(text), output)
-        };
-        self.cluster.wait(text, is_printed).await;
-    }
-
     async fn indexes(&self) -> Vec<v1::ImageIndex> {
         self.cluster.admin().list::<v1::ImageIndex>("").await.unwrap().0
     }
@@ -102,6 +94,31 @@ async fn a_copy_of_a_private_images_manifest_gives_no_access_to_its_layers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_layers_of_a_failed_private_pull_stay_private_after_a_restart() {
+    let public = Registry::start(RegistryAuth::Anonymous).await.unwrap();
+    let config = format!("[images.registries.\"{}\"]\nplain_http = true\n", public.name());
+    let mut test = Box::pin(Fixture::start(1, RegistryAuth::Password, &config)).await;
+    // The pull fails after its downloads, because a hard link has no target.
+    let script = "head -c 200000 /dev/urandom >secret; tar -cf 1.tar secret
+        touch target; ln target link; tar -cf 2.tar target link; tar --delete -f 2.tar target";
+    vms::run_script(test.registry.dir(), script, &[]).await;
+    let dir = test.registry.dir().display().to_string();
+    let first = format!("tarball:{dir}/1.tar");
+    let private = test.registry.push(&format!("{first}:{dir}/2.tar"), "data:1").await.unwrap();
+    let copy = public.push(&first, "data:1").await.unwrap();
+    data_images::remove_layers(&public).await;
+    data_images::log_in(&test.registry, test.bossctl.home()).unwrap();
+    test.refuse(&format!("image pull {private}"), "", "hard link").await;
+    // Its owner resumes without a download.
+    data_images::remove_layers(&test.registry).await;
+    test.refuse(&format!("image pull {private}"), "", "hard link").await;
+    test.refuse(&format!("image pull {copy}"), "", "cannot pull").await;
+    test.cluster.upgrade_node(0).await;
+    test.wait_for_image("node-1", "localhost/shell", true).await;
+    test.refuse(&format!("image pull {copy}"), "", "cannot pull").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pods_on_several_nodes_mount_a_volume_snapshot_which_then_cannot_be_deleted() {
     if !requirements::is_root() {
         return;
@@ -122,7 +139,96 @@ async fn pods_on_several_nodes_mount_a_volume_snapshot_which_then_cannot_be_dele
 }
 
 mod long {
+    use std::time::Duration;
+
+    use boss_chaos_tests::{
+        bucket::Bucket,
+        cluster::{Cluster, Spec},
+    };
+
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_bucket_keeps_shared_content_until_the_last_index_is_deleted() {
+        let Some(bucket) = Bucket::start().await.filter(|_| requirements::is_root()) else {
+            return;
+        };
+        let cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
+        bucket.configure(&cluster, "");
+        let mut test = Box::pin(Fixture::bring_up(cluster, RegistryAuth::Anonymous, "")).await;
+        let data = DataImage::push(&test.registry, "data:1").await.unwrap();
+        test.succeed(&format!("image prepare {}", data.name)).await;
+        let first = test.indexes().await.remove(0).metadata.unwrap().name;
+        vms::run_script(test.registry.dir(), "tar -cf other.tar 0 1", &[]).await;
+        let source = format!("tarball:{}/other.tar", test.registry.dir().display());
+        let other = test.registry.push(&source, "other:1").await.unwrap();
+        test.succeed(&format!("image prepare {other}")).await;
+        let are_copied = async || {
+            let indexes = test.succeed("get imageindexes -o yaml").await;
+            wait::holds(indexes.matches("inBucket: true").count() == 2, indexes)
+        };
+        test.cluster.wait("both are in the bucket", are_copied).await;
+        test.cluster.kill_node(0);
+        data_images::remove_layers(&test.registry).await;
+
+        let count = || bucket.objects().iter().filter(|path| path.contains("/images/")).count();
+        let has_fewer = async |limit: usize| {
+            let check = async || wait::holds(count() < limit, format!("{:?}", bucket.objects()));
+            wait::or_fail(wait::until("content is deleted", Duration::from_secs(90), check).await);
+        };
+        let before = count();
+        test.succeed(&format!("delete imageindex {first}")).await;
+        has_fewer(before).await;
+        test.mount("reader", "node-2", &other).await;
+        test.assert_reads("reader", &data, 0).await;
+        test.assert_reads("reader", &data, 1).await;
+        test.succeed("delete imageindexes --all").await;
+        has_fewer(1).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_list_is_prepared_on_one_node_despite_restarts_of_the_leader_and_the_agent() {
+        let cluster = Cluster::prepare(Spec { servers: 3, nodes: 2, ..Spec::default() });
+        let mut test = Box::pin(Fixture::bring_up(cluster, RegistryAuth::Anonymous, "")).await;
+        let mut args = vec!["image".to_owned(), "prepare".to_owned()];
+        for tag in 0..20 {
+            args.push(DataImage::push(&test.registry, &format!("data:{tag}")).await.unwrap().name);
+        }
+        let leader = test.cluster.leader().await;
+        let command = test.bossctl.start(&args, None);
+        let has_done =
+            |count| wait::holds(command.stdout().lines().count() >= count, command.stderr());
+        test.cluster.wait("the first is prepared", async || has_done(1)).await;
+        test.cluster.kill_server(leader);
+        test.cluster.start_server(leader);
+        test.cluster.wait("more are prepared", async || has_done(6)).await;
+        test.cluster.kill_node(0);
+        test.cluster.start_node(0);
+        let output = command.wait().await;
+        assert_eq!(output.code, 0, "{output:?}");
+        let indexes = test.succeed("get imageindexes").await;
+        assert_eq!(indexes.matches("node-1").count(), 20, "{indexes}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_pod_keeps_reading_after_the_node_with_the_index_is_drained_and_deleted() {
+        if !requirements::is_root() {
+            return;
+        }
+        let mut test = Box::pin(Fixture::start(3, RegistryAuth::Anonymous, "")).await;
+        let data = DataImage::push(&test.registry, "data:1").await.unwrap();
+        test.succeed(&format!("image prepare {} --node node-1", data.name)).await;
+        test.mount("reader", "node-2", &data.name).await;
+        test.succeed("drain node-1").await;
+        test.assert_reads("reader", &data, 0).await;
+        test.cluster.stop_node(0).await;
+        test.succeed("delete node node-1").await;
+        test.assert_reads("reader", &data, 4).await;
+        test.wait_for_output("get imageindexes", "node-2").await;
+        data_images::remove_layers(&test.registry).await;
+        test.mount("later", "node-3", &data.name).await;
+        test.assert_reads("later", &data, 7).await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_pod_keeps_its_imported_and_built_images_when_all_other_copies_are_gone() {
