@@ -7,6 +7,7 @@ mod firewall;
 mod host;
 mod installation;
 mod readiness;
+mod routes;
 mod swap;
 
 use serde::Serialize;

@@ -91,8 +91,8 @@ pub(super) fn check_checkpoints(nodes: &[Node]) -> Vec<Finding> {
     };
     let available = nodes.iter().filter(can_hibernate).count();
     let message = format!("containers can hibernate on {available} of {} nodes", nodes.len());
-    let fix = "on the other nodes, run the agent as root and install CRIU 4.2 or later: the package criu of \
-        Debian 14, or as docs/sandboxes/checkpoints.md describes";
+    let fix = "on the other nodes, run the agent as root, and search its log for CRIU, which the packages \
+        include; see docs/sandboxes/checkpoints.md";
     match nodes.len() {
         0 => Vec::new(),
         all if all == available => vec![check.ok(message)],

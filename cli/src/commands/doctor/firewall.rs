@@ -28,7 +28,7 @@ pub(super) fn check(machine: &Machine, services: &[Service]) -> Vec<Finding> {
     };
     let mut obstacles = match firewall::obstacles(&packets, list) {
         Ok(obstacles) => obstacles,
-        Err(reason) => return vec![CHECK.skipped(reason, "apt install nftables")],
+        Err(reason) => return vec![CHECK.skipped(reason, "install the package nftables")],
     };
     // Running iptables-legacy would load its kernel modules.
     if read("/proc/net/ip_tables_names").lines().any(|name| name == "filter")

@@ -1,5 +1,5 @@
-//! Checks the host requirements of Boss: kernel, cgroups, nft, MTU, clock and disk. Each check is a
-//! pure function of the values read here.
+//! Checks the host requirements of Boss: kernel, cgroups, nft, MTU, SELinux, clock and disk. Each
+//! check is a pure function of the values read here.
 
 use std::{
     fs,
@@ -46,7 +46,9 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
         let configured_mtu =
             machine.setting(Service::Node, "network.mtu").and_then(|value| value.as_integer());
         findings.push(check_mtu(uplink(), configured_mtu));
+        findings.extend(super::routes::check(machine));
     }
+    findings.extend(check_selinux(&read("/sys/fs/selinux/enforce")));
     findings.extend(firewall::check(machine, &services));
     let synchronized = run("timedatectl", &["show", "--value", "--property=NTPSynchronized"]);
     findings.push(check_clock(synchronized.ok().as_deref()));
@@ -135,7 +137,7 @@ fn check_nft() -> Finding {
     let check = Check("nft");
     match run("nft", &["--version"]) {
         Err(reason) => {
-            check.error(format!("pods get no network: {reason}"), "apt install nftables")
+            check.error(format!("pods get no network: {reason}"), "install the package nftables")
         }
         Ok(version) if !machine::is_root() => check.ok(version),
         Ok(version) => match run("nft", &["list", "tables"]) {
@@ -186,13 +188,26 @@ fn check_mtu(uplink: Option<(String, i64)>, configured: Option<i64>) -> Finding 
     }
 }
 
+/// Returns `None` on a host without SELinux.
+fn check_selinux(enforce: &str) -> Option<Finding> {
+    let check = Check("selinux");
+    match enforce.trim() {
+        "" => None,
+        "0" => Some(check.ok("permissive")),
+        _ => Some(check.warning(
+            "SELinux is enforcing, and Boss has no policy for it, so services and pods may be denied access",
+            "if ausearch -m avc shows denials, run setenforce 0 and set SELINUX=permissive in /etc/selinux/config",
+        )),
+    }
+}
+
 fn check_clock(synchronized: Option<&str>) -> Finding {
     let check = Check("clock");
     match synchronized {
         Some("yes") => check.ok("synchronized"),
         Some(_) => check.warning(
             "the clock is not synchronized, and certificates and expiry times depend on it",
-            "apt install systemd-timesyncd, then timedatectl set-ntp true",
+            "install systemd-timesyncd or chrony, then timedatectl set-ntp true",
         ),
         None => check.skipped("timedatectl is not available", "make sure that an NTP client runs"),
     }
@@ -270,6 +285,12 @@ mod tests {
             "c /a cgroup rw,cpu,cpuacct 0 0\nc /b cgroup rw,memory 0 0\nc /c cgroup rw,pids 0 0\n";
         assert_eq!(check_cgroups(v1, "").message, "v1, with cpu, memory, pids");
         assert_eq!(check_cgroups("", "").status, Status::Error);
+    }
+
+    #[test]
+    fn selinux_is_a_warning_only_while_it_is_enforcing() {
+        let status = |enforce| check_selinux(enforce).map(|finding| finding.status);
+        assert_eq!(["", "0", "1"].map(status), [None, Some(Status::Ok), Some(Status::Warning)]);
     }
 
     #[test]
