@@ -13,6 +13,7 @@ FUZZ_SECONDS ?= 600
 FUZZ ?=
 MINUTES ?= 10
 HOURS ?= 1
+EPISODES ?= 20000
 SEED ?=
 ONLY ?=
 SEEDS ?= 1000
@@ -41,7 +42,7 @@ Try it
 Build and install
   build          Build the binaries with optimization; `make wasm` adds boss-wasm
   install        Build them and copy them to PREFIX/bin (/usr/local)
-  dist           Make the Debian packages, the archive and the OCI images in DIST
+  dist           Make the Debian and RPM packages, the archive and the images in DIST
 Develop
   check          Check formatting, lints and documentation; `make fix` repairs
   test           Install the test tools (`make deps`), and run the tests
@@ -98,8 +99,12 @@ install: build
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(addprefix $(RELEASE)/,bossctl boss-server boss-node boss-guest) \
 	    $(wildcard $(RELEASE)/boss-wasm) packaging/boss-vm-setup packaging/boss-local-nodes
 
-# Build the archive, Debian packages and OCI images in DIST; FROM=DIR packages prebuilt binaries.
-dist: $(if $(FROM),,production)
+# Report a missing tool before the long build.
+dist-deps:
+	@packaging/dist --check
+
+# Build the archive, packages and OCI images in DIST; FROM=DIR packages prebuilt binaries.
+dist: dist-deps $(if $(FROM),,production)
 	packaging/dist $(or $(FROM),$(CARGO_TARGET_DIR)/production) $(DIST)
 
 # Build the binaries and the benchmark and chaos tools.
@@ -158,18 +163,26 @@ test-long: deps upgrade
 
 # What runs on the emulated host, as nextest filters: with two CPUs, and with one that seems fast.
 ON_CGROUP_V2 := package(boss-node) and test(/^conformance::providers::(process|container|oci)::/) and not test(/::long::/)
+# Before Linux 6.16, containers read lazily loaded images through loop devices.
+LAZY_IMAGES := package(boss-chaos-tests) and test(/^images::lazy::/) and not test(/::long::/)
 ON_KVM := (package(boss-chaos-tests) and test(/::kvm::/)) or (package(boss-node) and test(/^conformance::providers::vm::.*::the_short_set/))
 
 # Test the providers, and explore, on an emulated host with cgroup v2 and KVM; needs root.
-test-emulated-host: deps
+test-emulated-host: deps build
 	chaos-tests/emulated-host/test '$(ON_CGROUP_V2)'
-	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM)'
+	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM) or ($(LAZY_IMAGES))'
 	$(CARGO) build --locked --workspace --bins
-	chaos-tests/emulated-host/run chaos-tests/memory/pressure.py $(DEBUG) $(CARGO_TARGET_DIR)/tools/criu/criu
+	chaos-tests/emulated-host/run chaos-tests/memory/pressure.py $(RELEASE) $(CARGO_TARGET_DIR)/tools/criu/criu
+	chaos-tests/emulated-host/run --fast-cpu chaos-tests/emulated-host/overlay-defaults $(DEBUG)
 	chaos-tests/emulated-host/run --fast-cpu $(DEBUG)/boss-chaos explore --minutes 0 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
 
 # Test every way to install Boss, outside the checkout; needs root.
-test-dist: test-packages test-cargo
+test-dist: test-install-script test-packages test-cargo
+
+# Lint the release scripts and workflow, and test install.sh against a local server.
+test-install-script:
+	packaging/test/lint
+	packaging/test/install-script
 
 DIST_TEST := $(CARGO_TARGET_DIR)/dist-test
 
@@ -180,6 +193,7 @@ ifeq ($(FROM),)
 	mkdir -p $(DIST_TEST)/programs
 	ln -sf $(addprefix $(DEBUG)/,bossctl boss-server boss-node boss-guest) $(CARGO_TARGET_DIR)/wasm/debug/boss-wasm $(DIST_TEST)/programs/
 endif
+	@./.ci/deps test-packages
 	LEVEL=1 packaging/dist $(or $(FROM),$(DIST_TEST)/programs) $(DIST_TEST)/dist
 	packaging/test/packages $(DIST_TEST)/dist
 
@@ -338,8 +352,13 @@ simulated-bugs: bugged
 points: bugged
 	$(CARGO_TARGET_DIR)/debug/boss-chaos points $(addprefix --only ,$(ONLY))
 
-# Run the chaos tests for HOURS; needs root.
-soak: deps tools
+# Run EPISODES of E2B's SDK during an upgrade and kills; needs root.
+soak-episodes: deps build
+	release=$$(./.ci/release) && tools=$(CARGO_TARGET_DIR)/tools && PATH=$$tools/criu:$$PATH unshare --net \
+	    $$tools/clients/bin/python -B chaos-tests/episodes/soak.py $(RELEASE) $$tools/python.tar --release $$release --episodes $(EPISODES)
+
+# Run the episodes, and then the chaos tests for HOURS; needs root.
+soak: soak-episodes tools
 	$(RELEASE)/boss-chaos run --minutes $$(( 60 * $(HOURS) ))
 
 # Fuzz every parser, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them.

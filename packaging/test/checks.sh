@@ -1,7 +1,7 @@
 # Assertion and polling helpers of the package tests. The caller sets $work, and may define `explain` for failures.
 
 # The timeout of every wait, in seconds. It allows for a busy machine.
-timeout_seconds=120
+timeout_seconds=${TIMEOUT_SECONDS:-120}
 
 fail() {
     echo "FAILED  $1"

@@ -64,7 +64,14 @@ start_init() {
     cd "$1"
     mount -t proc proc proc
     mount --bind proc/sys proc/sys
-    mount --bind proc/sys/net proc/sys/net
+    for directory in proc/sys/{net,kernel,fs/mqueue}; do mount --bind "$directory" "$directory"; done
+    for setting in proc/sys/kernel/*; do
+        case ${setting##*/} in
+        # CRIU restores these, which belong to namespaces.
+        ns_last_pid | hostname | domainname | auto_msgmni | msg* | sem* | shm*) ;;
+        *) mount --bind -o ro "$setting" "$setting" ;;
+        esac
+    done
     mount -o remount,bind,ro proc/sys
     mount -t sysfs -o ro sysfs sys
     grep -q '^/sys/fs/cgroup ' <<<"$2" || mount -t tmpfs -o mode=755 tmpfs sys/fs/cgroup
@@ -75,12 +82,19 @@ start_init() {
     done <<<"$2"
     mount -t tmpfs -o mode=755 tmpfs dev
     for device in null zero full random urandom tty; do cp -a /dev/$device dev/; done
+    # For lazily loaded images. The kernel picks any free loop device, and creates its file only in the host's /dev.
+    cp -a /dev/fuse /dev/loop-control dev/
+    local loops=(/sys/block/loop*)
+    for number in $(seq 0 $((${#loops[@]} + 16))); do mknod -m 600 "dev/loop$number" b 7 "$number"; done
     mkdir dev/pts dev/shm
     mount -t devpts -o newinstance,ptmxmode=666,mode=620,gid=5 devpts dev/pts
     ln -s pts/ptmx dev/ptmx
     pivot_root . mnt
     umount --lazy /mnt
-    exec env -i container=boss-test /lib/systemd/systemd
+    # The systemd of Debian 13 needs these arguments on a host with cgroup v1.
+    local legacy=(systemd.unified_cgroup_hierarchy=0 SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1)
+    [ ! -e /sys/fs/cgroup/cgroup.controllers ] || legacy=()
+    exec env -i container=boss-test /lib/systemd/systemd "${legacy[@]}"
 }
 
 init_of() { pgrep -P "$(cat "$work/$1.pid")"; }

@@ -1,0 +1,72 @@
+# Builds the output of `make dist` for a tag such as v0.5.0, and publishes it as a GitHub release.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        include:
+          - platform: linux-amd64
+            runner: ubuntu-24.04
+    runs-on: ${{ matrix.runner }}
+    # The programs need the glibc that they are built with, so this is the oldest supported Debian.
+    container: rust:1-bookworm
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the tools
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install -y --no-install-recommends binutils ca-certificates nftables python3 rpm
+          rustup toolchain install
+          rustup component add llvm-tools
+      - name: Check that the tag names the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - name: Build
+        run: make dist CRIU_SOURCE=1 DOWNLOAD_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
+      - name: Install the archive
+        run: sh dist/install.sh --url "file://$PWD/dist"
+      - uses: actions/upload-artifact@v5
+        with:
+          name: ${{ matrix.platform }}
+          path: dist
+          compression-level: 0
+          if-no-files-found: error
+
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v6
+        with:
+          path: platforms
+      - name: Merge and verify the checksums
+        run: |
+          mkdir release
+          find platforms -type f ! -name SHA256SUMS -exec cp -f {} release/ \;
+          find platforms -name SHA256SUMS -exec cat {} + | sort -u >release/SHA256SUMS
+          env -C release sha256sum --check --strict SHA256SUMS
+      - name: Publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" release/* --repo "$GITHUB_REPOSITORY" --verify-tag \
+            --title "Boss ${GITHUB_REF_NAME#v}" \
+            --notes "Read the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade."
