@@ -4,6 +4,7 @@ import hashlib
 import io
 import json
 import os
+import socket
 import subprocess
 import sys
 import tarfile
@@ -15,6 +16,7 @@ from typing import Any
 DIR = Path("/tmp/memory-test")
 IMAGE = "localhost/workload:1"
 MIB = 1 << 20
+METRICS_PORT = 7500
 
 
 def run(*command: str | Path, stdin: str = "") -> str:
@@ -25,6 +27,15 @@ def run(*command: str | Path, stdin: str = "") -> str:
     return done.stdout
 
 
+def failure(action: Callable[[], object]) -> str:
+    """Returns the error of a command, which must fail."""
+    try:
+        action()
+    except RuntimeError as error:
+        return str(error)
+    raise AssertionError("the command has succeeded")
+
+
 def counter(file: str | Path, name: str) -> int:
     """Reads a value from lines of the form `name value`."""
     lines = (line.split() for line in Path(file).read_text().splitlines())
@@ -32,7 +43,7 @@ def counter(file: str | Path, name: str) -> int:
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 180
+    deadline = time.monotonic() + 90
     while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError(what)
@@ -44,18 +55,30 @@ class Host:
         if "BOSS_DISPOSABLE_HOST" not in os.environ:
             sys.exit("this test changes the host's swap: run it with chaos-tests/emulated-host/run")
         self.binaries = binaries
+        self.swap_areas: list[Path] = []
         DIR.mkdir()
         os.environ["BOSS_CONFIG"] = str(DIR / "cluster/bossctl.toml")
-        # On an emulated CPU, the server misses the deadlines of the standard profile.
-        os.environ["BOSS_PROFILE"] = "slow-disk"
 
-    def add_swap_file(self, mib: int) -> Path:
+    def add_swap_file(self, mib: int, readable: bool = False) -> Path:
+        """Swap bypasses the file system, so a file shows it only in blocks that are written and not cached."""
         file = DIR / "swap"
-        run("fallocate", "-l", f"{mib}M", file)
-        file.chmod(0o600)
-        run("mkswap", file)
-        run("swapon", file)
+        file.unlink(missing_ok=True)
+        file.touch(0o600)
+        if readable:
+            run("dd", "if=/dev/zero", f"of={file}", "bs=1M", f"count={mib}", "oflag=direct")
+        else:
+            run("fallocate", "-l", f"{mib}M", file)
+        self.add_swap(file)
         return file
+
+    def add_swap(self, area: Path) -> None:
+        run("mkswap", area)
+        run("swapon", area)
+        self.swap_areas.append(area)
+
+    def remove_swap(self) -> None:
+        while self.swap_areas:
+            run("swapoff", self.swap_areas.pop())
 
     def bossctl(self, *args: str | Path, stdin: str = "") -> str:
         return run(self.binaries / "bossctl", "--timeout=180s", *args, stdin=stdin)
@@ -64,8 +87,9 @@ class Host:
         cluster = DIR / "cluster"
         self.bossctl("dev", "init", "--dir", cluster, "--servers=1", f"--nodes={nodes}")
         reserved = counter("/proc/meminfo", "MemTotal:") // 1024 - allocatable_mib
-        for config in cluster.rglob("node.toml"):
-            config.write_text(f"reserved_memory_mib = {reserved}\nproviders.detect = false\n{config.read_text()}\n{sections}")
+        for port, config in enumerate(sorted(cluster.rglob("node.toml")), METRICS_PORT):
+            keys = f"reserved_memory_mib = {reserved}\nproviders.detect = false\nmetrics.listen = '127.0.0.1:{port}'"
+            config.write_text(f"{keys}\n{config.read_text()}\n{sections}")
         self.bossctl("dev", "up", "--dir", cluster, "--detach", "--no-context", "--ready-timeout=5m")
         self.bossctl("image", "import", build_image())
 
@@ -87,6 +111,17 @@ class Host:
 
     def workload(self, name: str, *args: str) -> float:
         return float(self.bossctl("exec", name, "--", "/workload", *args))
+
+    def cgroup(self, name: str) -> Path:
+        found = list(Path("/sys/fs/cgroup").glob(f"boss-*/{self.get('pod', name)['metadata']['uid']}*"))
+        assert found, f"pod {name} is not running"
+        return found[0]
+
+    def metric(self, name: str) -> float:
+        """Returns a metric of the first node."""
+        with socket.create_connection(("127.0.0.1", METRICS_PORT)) as connection:
+            connection.sendall(b"GET /metrics HTTP/1.0\r\n\r\n")
+            return next(float(line.split()[-1]) for line in connection.makefile() if line.startswith(f"boss_node_{name}"))
 
     def get(self, *args: str) -> Any:
         return json.loads(self.bossctl("get", *args, "-o", "json"))

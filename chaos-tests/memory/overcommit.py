@@ -36,6 +36,10 @@ def read_from_disk(file: Path) -> float:
     return seconds
 
 
+def cpu_ticks() -> list[int]:
+    return [int(word) for word in Path("/proc/stat").read_text().split()[1:9]]
+
+
 def main(binaries: str, seconds: str = "600") -> bool:
     host = Host(Path(binaries))
     host.add_swap_file(16 * ALLOCATABLE_MIB)
@@ -73,19 +77,23 @@ def main(binaries: str, seconds: str = "600") -> bool:
 
     with ThreadPoolExecutor(ACTIVE) as pool:
         list(pool.map(fill, shares))
+        before = cpu_ticks()
         list(pool.map(use, shares))
+        ticks = [end - start for start, end in zip(before, cpu_ticks(), strict=True)]
 
     lost = sum(pod["status"]["phase"] != "Running" for pod in host.get("pods")["items"])
     kills = counter("/proc/vmstat", "oom_kill")
     print(f"{kills} OOM kills; {lost} of {SANDBOXES} sandboxes are not running")
     print(f"{len(failures)} commands failed, and {len(waits)} succeeded", *failures[:3], sep="\n")
-    if kills:
+    if kills or len(waits) < 2:
         return True
     disk = statistics.median(disk_reads)
     deciles = statistics.quantiles(waits, n=10)
     print(f"reading {SANDBOX_MIB} MiB from the disk: median {disk:.2f} s")
     print(f"waiting for memory: median {deciles[4]:.2f} s, 90th percentile {deciles[8]:.2f} s")
     print(f"{sum(wait > 2 * disk for wait in waits) / len(waits):.1%} waited more than twice the time of the disk")
+    _, _, system, idle, iowait, *_ = ticks
+    print(f"CPU time: {system / sum(ticks):.0%} in the kernel, {(idle + iowait) / sum(ticks):.0%} idle or waiting for the disk")
     return bool(lost or failures)
 
 
