@@ -35,6 +35,8 @@ pub struct Settings {
     pub class: SandboxClass,
     /// The image of E2B's templates `base` and `code-interpreter-v1`.
     pub e2b_image: String,
+    /// The metadata key with which an E2B request names its image.
+    pub e2b_image_key: Option<String>,
     /// The CPU that a sandbox reserves, unless its limit is lower.
     pub cpu_request: MilliCpu,
     /// The memory that a sandbox reserves, unless its limit is lower.
@@ -74,6 +76,7 @@ impl Default for Settings {
         Self {
             class: SandboxClass::Container,
             e2b_image: Self::E2B_IMAGE.to_owned(),
+            e2b_image_key: None,
             cpu_request: MilliCpu(10),
             memory_request: Bytes(32 << 20),
         }

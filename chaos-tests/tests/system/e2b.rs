@@ -111,6 +111,56 @@ fn create_resume_and_fork_wait_in_the_queue() {
 }
 
 #[test]
+fn file_operations_outlive_the_agent_and_the_server() {
+    in_network_namespace(async || {
+        let (mut cluster, serve) = Box::pin(start(1)).await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        for is_agent in [true, false] {
+            let killed = cluster.dir().join(format!("killed-{is_agent}")).display().to_string();
+            let running = python.start(&["-B", &script("outage.py"), &killed], None);
+            let asks = |word: &str| wait::holds(running.stdout().contains(word), running.stderr());
+            cluster.wait("the transfers have begun", async || asks("kill")).await;
+            if is_agent {
+                cluster.kill_node(0);
+            } else {
+                cluster.kill_server(1);
+            }
+            fs::write(&killed, "").expect("the run's directory is writable");
+            cluster.wait("the other calls have begun", async || asks("start")).await;
+            if is_agent {
+                cluster.start_node(0);
+            } else {
+                cluster.start_server(1);
+            }
+            let output = running.wait().await;
+            assert_eq!(output.code, 0, "{}", output.stderr);
+        }
+    });
+}
+
+#[test]
+fn a_request_that_names_its_image_in_metadata_never_gets_the_default_one() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start(1)).await;
+        let create = "import e2b, sys; print(e2b.Sandbox.create(metadata={'rl/image': sys.argv[1]}).sandbox_id)";
+        let python = client(&cluster, "python", serve.e2b_variables());
+        let refused = python.run(&["-c", create, "localhost/task:1"]).await;
+        assert!(refused.code != 0 && refused.stderr.contains("--e2b-image-key"), "{refused:?}");
+        serve.kill();
+
+        let serve = Serve::start(
+            &cluster,
+            &["--e2b-image", "localhost/other", "--e2b-image-key", "rl/image"],
+        )
+        .await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        let id = python.succeed(&["-c", create, IMAGE]).await;
+        let pod = Bossctl::of(&cluster).succeed(&["get", "pod", id.trim(), "-o", "json"]).await;
+        assert!(pod.contains(&format!(r#""image": "{IMAGE}""#)), "{pod}");
+    });
+}
+
+#[test]
 fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
     in_network_namespace(async || {
         let (mut cluster, serve, proxy) = Box::pin(start_with_proxy(3)).await;

@@ -37,6 +37,9 @@ pub struct Serve {
     /// Image of E2B's default templates
     #[arg(long, value_name = "IMAGE", default_value = Settings::E2B_IMAGE)]
     pub e2b_image: String,
+    /// Metadata key with which an E2B request names its image, or none
+    #[arg(long, value_name = "KEY")]
+    pub e2b_image_key: Option<String>,
     /// CPU that each sandbox of E2B, BoxRun or fast-sandbox reserves
     #[arg(long, value_name = "QUANTITY", default_value_t = Settings::default().cpu_request, value_parser = Settings::parse_cpu_request)]
     pub cpu_request: MilliCpu,

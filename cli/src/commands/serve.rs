@@ -74,6 +74,7 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         settings: Settings {
             class: args.class,
             e2b_image: args.e2b_image,
+            e2b_image_key: args.e2b_image_key,
             cpu_request: args.cpu_request,
             memory_request: args.memory_request,
         },

@@ -14,6 +14,7 @@ pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Settings {
     if let Some(image) = section.text("e2b_image", problems) {
         settings.e2b_image = image;
     }
+    settings.e2b_image_key = section.text("e2b_image_key", problems);
     match section.text("cpu_request", problems).as_deref().map(Settings::parse_cpu_request) {
         Some(Ok(request)) => settings.cpu_request = request,
         Some(Err(problem)) => problems.add("compat.cpu_request", problem),

@@ -51,6 +51,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ("compat.cpu_request", "CPU that each of their sandboxes reserves; default `10m`"),
     ("compat.memory_request", "memory that each of their sandboxes reserves; default `32Mi`"),
     ("compat.e2b_image", "image of E2B's default templates; default `python:3.12`"),
+    ("compat.e2b_image_key", "metadata key with which an E2B request names its image, or `none`"),
     ("advertise.api", "API address advertised to clients, if it differs from `members`"),
     ("advertise.peer", "peer address advertised to other servers, if it differs from `members`"),
     ("tls.certificate", "the server's certificate file"),

@@ -23,6 +23,7 @@ pub(super) use self::status::status;
 use self::steps::{ARCHIVE_NAME, NEWLINE_ARG, Plan};
 use super::{
     API, Problem, Reply, RestRequest, SandboxRequest, create,
+    files::Download,
     templates::{self, Template, TemplateMetadata, tags},
     tokens, transfer,
 };
@@ -104,8 +105,8 @@ impl Staging {
         let files = self.sandbox.files().user("0");
         let path = upload_path(hash)?;
         let magic = files.open(&path, 0, Some(2)).await?.next().await?;
-        let reader = files.open(&path, 0, None).await?;
-        let archive = transfer::contents(reader).map_err(Problem::from).boxed();
+        let reader = Download::open(&files, &path, 0, None).await?;
+        let archive = reader.into_stream().map_err(Problem::from).boxed();
         Ok(if magic.as_deref() == Some(&[0x1f, 0x8b][..]) {
             transfer::gunzip(archive)
         } else {
@@ -213,7 +214,8 @@ pub(super) async fn upload_link(call: &RestRequest, template: &str, hash: &str) 
 
 pub(super) async fn upload(context: &SandboxRequest, hash: &str, body: Body) -> Reply {
     let files = context.sandbox.files().user("0");
-    Box::pin(transfer::write(&files, &upload_path(hash)?, transfer::body_chunks(body))).await?;
+    let chunks = transfer::body_chunks(body);
+    Box::pin(super::upload::write(&context.api, &files, &upload_path(hash)?, None, chunks)).await?;
     Ok(body::empty(StatusCode::OK))
 }
 

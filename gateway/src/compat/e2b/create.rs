@@ -20,7 +20,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    API, Problem, Reply, RestRequest, header, legacy, network,
+    API, Problem, Reply, RestRequest, header, image_key, legacy, network,
+    retry::retry,
     sandboxes::{self, RECORD_ANNOTATION, Record},
     templates::{self, Template},
     volumes, warm,
@@ -133,6 +134,8 @@ pub(super) fn lifetime_seconds(timeout: Option<u32>) -> Result<u32, Problem> {
 pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     let mut request: Request = body::json(body).await?;
     request.check()?;
+    let metadata = request.metadata.get_or_insert_default();
+    request.template_id = image_key::select(call.api.settings(), &request.template_id, metadata)?;
     let (image, mut template) = Box::pin(templates::resolve(call, &request.template_id)).await?;
     template.cpus = request.cpu_count.or(template.cpus);
     template.memory_mib = request.memory_mb.or(template.memory_mib);
@@ -260,7 +263,7 @@ pub(super) async fn start_template(
     if !start_command.is_empty() {
         let command = Command { background: true, ..shell(start_command) };
         let labels = [("e2b.template".to_owned(), "start".to_owned())].into();
-        let records = sandbox.commands().await?;
+        let records = retry(|| sandbox.commands()).await?;
         let is_running = |record: &v1::Command| record.state() == v1::command::State::Running;
         if !records
             .iter()

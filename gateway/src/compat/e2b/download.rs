@@ -10,7 +10,8 @@ use http::{
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{
-    Problem, Reply, SandboxRequest, filesystem::name_of, header, query, transfer::contents,
+    Problem, Reply, SandboxRequest, files::Download, filesystem::name_of, header, query,
+    retry::retry,
 };
 use crate::compat::body;
 
@@ -21,7 +22,7 @@ pub(super) async fn get(context: &SandboxRequest) -> Reply {
     // Responses have no validator, so the condition of If-Range never holds.
     let (range, size) = match header(request, "range") {
         Some(text) if !request.headers.contains_key(IF_RANGE) => {
-            let size = files.stat(&path).await.map_err(Problem::in_sandbox)?.size;
+            let size = retry(|| files.stat(&path)).await.map_err(Problem::in_sandbox)?.size;
             (parse_range(text, size), size)
         }
         _ => (None, 0),
@@ -35,11 +36,12 @@ pub(super) async fn get(context: &SandboxRequest) -> Reply {
     let is_head = request.method == Method::HEAD;
     let offset = range.as_ref().map_or(0, |range| range.start);
     let length = range.as_ref().map(|range| range.end - range.start);
-    let reader = files.open(&path, offset, if is_head { Some(0) } else { length }).await;
+    let reader =
+        Download::open(&files, &path, offset, if is_head { Some(0) } else { length }).await;
     let reader = reader.map_err(Problem::in_sandbox)?;
     // A whole file is sent without a length: it may grow, and files in /proc report no size.
-    let length = length.or(is_head.then_some(reader.info().size));
-    let body = if is_head { Body::empty() } else { Body::from_stream(contents(reader)) };
+    let length = length.or(is_head.then_some(reader.file_size()));
+    let body = if is_head { Body::empty() } else { Body::from_stream(reader.into_stream()) };
     let mut response = body::with_content_type("application/octet-stream", body);
     let headers = response.headers_mut();
     let name = utf8_percent_encode(name_of(&path), NON_ALPHANUMERIC);

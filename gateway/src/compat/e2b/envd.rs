@@ -12,6 +12,7 @@ use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
 
 use super::{
     Problem, header, query,
+    retry::retry,
     tokens::{self, Defaults},
 };
 use crate::{compat::Api, proxy::sandbox::E2B_TOKEN_HEADER};
@@ -78,7 +79,8 @@ impl Defaults {
         if matches!(self.user(), USER | "root" | "0") {
             return Ok(());
         }
-        let passwd = match sandbox.files().user("0").read("/etc/passwd", PASSWD_BYTES_MAX).await {
+        let files = sandbox.files().user("0");
+        let passwd = match retry(|| files.read("/etc/passwd", PASSWD_BYTES_MAX)).await {
             Err(Error::FileNotFound(_)) => Vec::new(),
             passwd => passwd.map_err(Problem::in_sandbox)?,
         };

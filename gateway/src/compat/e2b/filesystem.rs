@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 use super::{
     Problem, Reply, SandboxRequest,
     connect::{self, Messages},
+    files::{make_dir, remove, rename},
+    retry::retry,
     unsupported,
 };
 use crate::compat::{body, pods};
@@ -49,29 +51,31 @@ pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> 
     let path = context.defaults.resolve(&request.path);
     let entry_response = |info: v1::FileInfo| json!({ "entry": entry(&info) });
     let result = match method {
-        "Stat" => files.stat(&path).await.map(entry_response),
-        "MakeDir" => files.make_dir(&path, None).await.map(entry_response),
+        "Stat" => retry(|| files.stat(&path)).await.map(entry_response),
+        "MakeDir" => make_dir(&files, &path, None).await.map(entry_response),
         "Move" if request.source.is_empty() || request.destination.is_empty() => {
             return Err(Problem::invalid("source and destination: must not be empty"));
         }
         "Move" => {
             let [from, to] = [&request.source, &request.destination]
                 .map(|relative| context.defaults.resolve(relative));
-            files.rename(&from, &to).await.map(entry_response)
+            rename(&files, &from, &to).await.map(entry_response)
         }
         "Remove" if request.path.is_empty() => {
             return Err(Problem::invalid("path: must not be empty"));
         }
-        "Remove" => match files.remove(&path, true).await {
+        "Remove" => match remove(&files, &path).await {
             Ok(()) | Err(Error::FileNotFound(_)) => Ok(json!({})),
             Err(error) => Err(error),
         },
         "ListDir" => {
-            let entries = files.list(&path, request.depth).await;
+            let entries = retry(|| files.list(&path, request.depth)).await;
             entries.map(|all| json!({ "entries": all.iter().map(entry).collect::<Vec<_>>() }))
         }
         "WatchDir" | "CreateWatcher" => {
-            let watch = files.watch(&path, request.recursive).await.map_err(Problem::in_sandbox)?;
+            let watch = retry(|| files.watch(&path, request.recursive))
+                .await
+                .map_err(Problem::in_sandbox)?;
             let changes = stream::unfold(watch, |mut watch| async move {
                 Some((watch.next().await.map_err(Problem::in_sandbox), watch))
             });

@@ -15,7 +15,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Problem, Reply, SandboxRequest, while_holding};
+use super::{Problem, Reply, SandboxRequest, retry::retry, while_holding};
 use crate::compat::body;
 
 const LOADER: &str = include_str!("interpreter/loader.py");
@@ -104,7 +104,7 @@ async fn ensure_running(context: &SandboxRequest) -> Result<CommandHandle, Probl
         Ok(_) | Err(Error::CommandNotFound(_)) => {}
         Err(error) => return Err(Problem::in_sandbox(error)),
     }
-    let mut records = context.sandbox.commands().await.map_err(Problem::in_sandbox)?;
+    let mut records = retry(|| context.sandbox.commands()).await.map_err(Problem::in_sandbox)?;
     records.retain(is_interpreter);
     if let Some(running) = records.iter().find(|record| record.state() == State::Running) {
         return Ok(context.sandbox.command(&running.id));

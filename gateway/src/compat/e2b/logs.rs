@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{Problem, Reply, RestRequest, interpreter, number, query, sandboxes};
+use super::{Problem, Reply, RestRequest, interpreter, number, query, retry::retry, sandboxes};
 use crate::compat::{body, pods};
 
 const ENTRIES_MAX: usize = 1_000;
@@ -35,7 +35,7 @@ struct Entry {
 /// Serves both versions of the endpoint.
 pub(super) async fn get(call: &RestRequest, id: &str) -> Reply {
     let found = sandboxes::find(call, id).await?;
-    let records = match found.sandbox.commands().await {
+    let records = match retry(|| found.sandbox.commands()).await {
         Err(Error::Suspended(_) | Error::NotRunning(_)) => Vec::new(),
         records => records?,
     };

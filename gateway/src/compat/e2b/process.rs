@@ -18,7 +18,9 @@ use serde_json::{Value, json};
 use super::{
     Problem, Reply, SandboxRequest,
     connect::{self, Messages},
-    header, unsupported, while_holding,
+    header,
+    retry::retry,
+    unsupported, while_holding,
 };
 use crate::compat::body;
 
@@ -186,7 +188,7 @@ async fn stream_input(context: &SandboxRequest, mut messages: Messages) -> Reply
 }
 
 async fn running_commands(context: &SandboxRequest) -> Result<Vec<v1::Command>, Problem> {
-    let mut all = context.sandbox.processes().await.map_err(Problem::in_sandbox)?;
+    let mut all = retry(|| context.sandbox.processes()).await.map_err(Problem::in_sandbox)?;
     all.retain(|record| record.state() == State::Running && is_visible(record));
     Ok(all)
 }
@@ -205,7 +207,10 @@ fn tag(record: &v1::Command) -> Option<&String> {
 
 async fn find(context: &SandboxRequest, selector: &Selector) -> Result<CommandHandle, Problem> {
     let record = if let Some(pid) = selector.pid {
-        context.sandbox.process_by_pid(pid).await.map_err(Problem::in_sandbox)?.filter(is_visible)
+        retry(|| context.sandbox.process_by_pid(pid))
+            .await
+            .map_err(Problem::in_sandbox)?
+            .filter(is_visible)
     } else {
         let has_tag =
             |record: &v1::Command| selector.tag.is_some() && tag(record) == selector.tag.as_ref();

@@ -31,7 +31,7 @@ const NAME_LABEL: &str = "e2b.boss.dev/";
 /// A built image of this name replaces the default image.
 const INTERPRETER_TEMPLATE: &str = "code-interpreter-v1";
 const INTERPRETER_MEMORY_MIB: u32 = 2_048;
-const DEFAULT_TEMPLATES: [&str; 3] = ["", "base", INTERPRETER_TEMPLATE];
+pub(super) const DEFAULT_TEMPLATES: [&str; 3] = ["", "base", INTERPRETER_TEMPLATE];
 
 /// The settings that sandboxes get from a template besides its files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

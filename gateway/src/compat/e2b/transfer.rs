@@ -1,14 +1,14 @@
-//! Streams file uploads and downloads without buffering them in memory.
+//! Decodes the requests that upload files, without buffering them in memory.
 
 use std::{collections::BTreeMap, io::Write};
 
 use axum::body::Body;
-use boss_client::sandbox::{Error, FileReader, Files};
+use boss_client::sandbox::Error;
 use boss_proto::v1;
 use bytes::Bytes;
 use flate2::write::MultiGzDecoder;
 use futures_util::{
-    Stream, StreamExt, TryStreamExt,
+    StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use http::{
@@ -19,11 +19,9 @@ use serde_json::json;
 
 use super::{
     Problem, Reply, SandboxRequest, envd::METADATA_PREFIX, filesystem::name_of, header, query,
+    retry::retry, upload::write,
 };
-use crate::compat::{
-    body::{self, UPLOAD_BYTES_MAX},
-    multipart::Multipart,
-};
+use crate::compat::{body, multipart::Multipart};
 
 /// A chunk of this size inflates to at most 4 MiB.
 const GZIP_CHUNK_BYTES: usize = 4_096;
@@ -37,17 +35,12 @@ pub(super) type Chunks<'a> = BoxStream<'a, Result<Bytes, Problem>>;
 
 pub(super) async fn health(context: &SandboxRequest) -> Reply {
     // The files of a stopped container can be read too, but it has no /proc.
-    match context.files().stat("/proc/version").await {
+    let files = context.files();
+    match retry(|| files.stat("/proc/version")).await {
         Ok(_) => Ok(body::empty(StatusCode::NO_CONTENT)),
         Err(Error::FileNotFound(_)) => Err(Problem::gone("it is not running")),
         Err(error) => Err(Problem::in_sandbox(error)),
     }
-}
-
-pub(super) fn contents(reader: FileReader) -> impl Stream<Item = Result<Bytes, Error>> + Send {
-    stream::try_unfold(Box::new(reader), |mut reader| async move {
-        Ok(reader.next().await?.map(|bytes| (bytes, reader)))
-    })
 }
 
 pub(super) async fn upload(context: &SandboxRequest, body: Body) -> Reply {
@@ -82,11 +75,11 @@ pub(super) async fn upload(context: &SandboxRequest, body: Body) -> Reply {
                 Ok::<_, Problem>(parts.chunk().await?.map(|bytes| (bytes, parts)))
             });
             let chunks = chunks.boxed();
-            written.push(Box::pin(write(&files, &path, chunks)).await?);
+            written.push(Box::pin(write(&context.api, &files, &path, None, chunks)).await?);
         }
     } else {
         let path = context.defaults.resolve(&path.ok_or_else(missing)?);
-        written.push(Box::pin(write(&files, &path, chunks)).await?);
+        written.push(Box::pin(write(&context.api, &files, &path, None, chunks)).await?);
     }
     if has_metadata && written.iter().any(|info| info.attributes.is_empty()) {
         let message = "metadata: the file was written without it; upgrade the sandbox's node";
@@ -137,35 +130,6 @@ fn file_name(disposition: &HeaderValue) -> Option<String> {
 
 pub(super) fn body_chunks(body: Body) -> Chunks<'static> {
     body.into_data_stream().map_err(|_| Problem::invalid("the upload was interrupted")).boxed()
-}
-
-/// Writes the chunks to a file. On error the file is left unchanged.
-pub(super) async fn write(
-    files: &Files,
-    path: &str,
-    chunks: Chunks<'_>,
-) -> Result<v1::FileInfo, Problem> {
-    write_with_mode(files, path, None, chunks).await
-}
-
-/// Like [`write()`], with these permission bits.
-pub(super) async fn write_with_mode(
-    files: &Files,
-    path: &str,
-    mode: Option<u32>,
-    mut chunks: Chunks<'_>,
-) -> Result<v1::FileInfo, Problem> {
-    let mut writer = files.create(path, mode).await.map_err(Problem::in_sandbox)?;
-    let mut total = 0;
-    while let Some(bytes) = chunks.try_next().await? {
-        total += bytes.len() as u64;
-        if total > UPLOAD_BYTES_MAX {
-            let message = format!("an upload is limited to {} GiB", UPLOAD_BYTES_MAX >> 30);
-            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, message));
-        }
-        writer.write(bytes).await.map_err(Problem::in_sandbox)?;
-    }
-    writer.finish().await.map_err(Problem::in_sandbox)
 }
 
 pub(super) fn gunzip(compressed: Chunks<'static>) -> Chunks<'static> {

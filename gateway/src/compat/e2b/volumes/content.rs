@@ -17,7 +17,14 @@ use serde_json::{Value, json};
 use super::MOUNT_PATH;
 use crate::compat::{
     Api, body,
-    e2b::{Problem, Reply, filesystem::name_of, header, query, tokens, transfer, unsupported},
+    e2b::{
+        Problem, Reply,
+        files::{self, Download},
+        filesystem::name_of,
+        header, query,
+        retry::retry,
+        tokens, transfer, unsupported, upload,
+    },
     pods,
 };
 
@@ -65,13 +72,15 @@ async fn dispatch(api: &Api, parts: &Parts, body: Body) -> Reply {
     match (parts.method.as_str(), resource) {
         ("GET", "path") => Ok(body::reply(StatusCode::OK, &entry(&stat(&files, &path).await?))),
         ("GET", "dir") => {
-            let listed = files.list(&path, number(&query, "depth")?.unwrap_or(1)).boxed().await;
+            let depth = number(&query, "depth")?.unwrap_or(1);
+            let listed = retry(|| files.list(&path, depth)).await;
             let entries: Vec<_> = listed.map_err(Problem::in_sandbox)?.iter().map(entry).collect();
             Ok(body::reply(StatusCode::OK, &entries))
         }
         ("GET", "file") => {
-            let reader = files.open(&path, 0, None).boxed().await.map_err(Problem::in_sandbox)?;
-            let contents = Body::from_stream(transfer::contents(reader));
+            let reader =
+                Download::open(&files, &path, 0, None).await.map_err(Problem::in_sandbox)?;
+            let contents = Body::from_stream(reader.into_stream());
             Ok(body::with_content_type("application/octet-stream", contents))
         }
         ("POST", "dir") => {
@@ -83,7 +92,7 @@ async fn dispatch(api: &Api, parts: &Parts, body: Body) -> Reply {
                 return Err(Problem::new(StatusCode::CONFLICT, "the file exists: set force"));
             }
             let chunks = transfer::body_chunks(body);
-            let write = transfer::write_with_mode(&files, &path, metadata.checked_mode()?, chunks);
+            let write = upload::write(api, &files, &path, metadata.checked_mode()?, chunks);
             Ok(body::reply(StatusCode::CREATED, &entry(&write.boxed().await?)))
         }
         ("PATCH", "path") => {
@@ -96,7 +105,7 @@ async fn dispatch(api: &Api, parts: &Parts, body: Body) -> Reply {
             Err(Problem::invalid("path: is the volume's root; destroy the volume instead"))
         }
         ("DELETE", "path") => {
-            files.remove(&path, true).boxed().await.map_err(Problem::in_sandbox)?;
+            files::remove(&files, &path).await.map_err(Problem::in_sandbox)?;
             Ok(body::empty(StatusCode::NO_CONTENT))
         }
         _ => Err(unsupported(parts)),
@@ -114,7 +123,7 @@ async fn authenticate(api: &Api, parts: &Parts, id: &str) -> Result<Sandbox, Pro
 }
 
 async fn stat(files: &Files, path: &str) -> Result<v1::FileInfo, Problem> {
-    files.stat(path).boxed().await.map_err(Problem::in_sandbox)
+    retry(|| files.stat(path)).await.map_err(Problem::in_sandbox)
 }
 
 /// Creates a directory. With `force`, its parents are created too, and it may exist.
@@ -127,7 +136,7 @@ async fn make_dir(
     if let Some((parent, _)) = path.rsplit_once('/').filter(|_| !force && path != MOUNT_PATH) {
         stat(files, parent).await?;
     }
-    match files.make_dir(path, mode).await {
+    match files::make_dir(files, path, mode).await {
         Err(error @ Error::FileExists(_)) if force => {
             let existing = stat(files, path).await?;
             let is_directory = existing.r#type() == Type::Directory;

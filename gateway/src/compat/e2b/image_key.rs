@@ -1,0 +1,93 @@
+//! Selects a sandbox's image by its metadata, for clients such as slime that send no template.
+
+use std::collections::BTreeMap;
+
+use boss_proto::image::Reference;
+
+use super::templates::DEFAULT_TEMPLATES;
+use crate::compat::Settings;
+
+/// The value of the setting with which metadata never refers to the sandbox's image.
+const NONE: &str = "none";
+
+/// Returns the template or image to start. Rejects a request that seems to name an image and would
+/// get the default one, in which its task would fail without an error.
+pub(super) fn select(
+    settings: &Settings,
+    template: &str,
+    metadata: &BTreeMap<String, String>,
+) -> Result<String, String> {
+    let configured = settings.e2b_image_key.as_deref();
+    if configured == Some(NONE) {
+        return Ok(template.to_owned());
+    }
+    let is_default = DEFAULT_TEMPLATES.contains(&template);
+    if let Some((key, image)) = configured.and_then(|key| metadata.get_key_value(key)) {
+        if image.is_empty() {
+            return Err(format!("metadata.{key}: is empty; name an image, or omit the key"));
+        }
+        if !is_default && image != template {
+            return Err(format!("metadata.{key}: differs from templateID; omit one of them"));
+        }
+        return Ok(image.clone());
+    }
+    let ignored = metadata.iter().find(|(key, value)| {
+        is_default && **value != settings.e2b_image && names_image(key, value)
+    });
+    match ignored {
+        None => Ok(template.to_owned()),
+        Some((key, _)) => Err(format!(
+            "metadata.{key}: names an image, but the sandbox would get the default one; set \
+             `bossctl serve --e2b-image-key` or the servers' compat.e2b_image_key to {key:?} to \
+             use it, or to {NONE:?} to ignore it"
+        )),
+    }
+}
+
+/// Values such as `avatar` and `cat.png` are valid references too, so one without a tag or digest
+/// needs more evidence.
+fn names_image(key: &str, value: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    let name = value.rsplit('/').next().unwrap_or_default();
+    let is_likely = if name.contains(':') {
+        key.ends_with("image")
+    } else {
+        key.rsplit(['/', '.']).next() == Some("image") && !name.contains('.')
+    };
+    is_likely && value.parse::<Reference>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_in_metadata_is_used_or_rejected_but_not_ignored() {
+        for (configured, template, key, value, expected) in [
+            (Some("env"), "base", "env", "task:1", Some("task:1")),
+            (Some("env"), "task:1", "env", "task:1", Some("task:1")),
+            (Some("env"), "other", "env", "task:1", None),
+            (Some("env"), "base", "env", "", None),
+            (Some("env"), "base", "user", "alice", Some("base")),
+            (Some("env"), "base", "image", "task:1", None),
+            (None, "base", "example.com/image", "example.com/task:1.0", None),
+            (None, "base", "image", "ubuntu", None),
+            (None, "base", "image", "photos/cat.png", Some("base")),
+            (None, "base", "image", Settings::E2B_IMAGE, Some("base")),
+            (None, "base", "profile_image", "avatar", Some("base")),
+            (None, "base", "task_image", "task:1", None),
+            (None, "other", "image", "task:1", Some("other")),
+            (Some(NONE), "base", "image", "task:1", Some("base")),
+        ] {
+            let settings =
+                Settings { e2b_image_key: configured.map(str::to_owned), ..Settings::default() };
+            let selected =
+                select(&settings, template, &[(key.to_owned(), value.to_owned())].into());
+            assert_eq!(
+                selected.ok().as_deref(),
+                expected,
+                "{configured:?} {template} {key}={value}"
+            );
+        }
+    }
+}
