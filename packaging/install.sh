@@ -44,7 +44,8 @@ download() {
         curl --fail --silent --show-error --location --proto-redir "=https,${url%%:*}" --retry 3 \
             --connect-timeout 30 --speed-time 60 --output "$work/$1" --url "${url%/}/$1"
     elif command -v wget >/dev/null; then
-        wget -q -T 60 -t 3 -O "$work/$1" -- "${url%/}/$1"
+        # The wget of Debian's BusyBox crashes with a timeout option.
+        wget -q -O "$work/$1" -- "${url%/}/$1"
     else
         fail "curl is missing: install it, or wget"
     fi || fail "cannot download $1: check the URL and the network, and try again"
