@@ -10,7 +10,6 @@ import io
 import itertools
 import json
 import platform
-import statistics
 import tarfile
 import tempfile
 import threading
@@ -19,9 +18,21 @@ from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from measure import IMPORT, REGISTRY, SUBNET, Cluster, Host, image, run, spawn, timed
+from measure import (
+    IMPORT,
+    REGISTRY,
+    SUBNET,
+    Cluster,
+    Host,
+    image,
+    report,
+    run,
+    spawn,
+    timed,
+)
 
 MANIFEST = "application/vnd.oci.image.manifest.v1+json"
+TRUE = ["/busybox", "true"]
 
 
 def digest(blob: bytes) -> str:
@@ -96,14 +107,19 @@ def measure_nodes(boss: Cluster, count: int) -> None:
     print(f"{count} nodes start an unprepared image, s: {seconds}; sent, MB: registry {registry:.1f}, server {server:.1f}, nodes {peers:.1f}")
 
 
-def measure_images(boss: Cluster, count: int) -> None:
-    boss.add_node()
+def measure_images(boss: Cluster, control: Cluster, count: int) -> None:
+    """The control cluster gets only the images that are started."""
     server = run("pgrep", "-f", f"^[^ ]*boss-server .*{boss.first.directory}").split()[0]
     for numbers in itertools.starmap(range, itertools.pairwise([0, 20, *range(1000, count, 1000), count])):
-        seconds = timed(*boss.client, "image", "prepare", f"--node={boss.first.name}", *map(image, numbers))
-        start = statistics.median(boss.start(number, ["/busybox", "true"]) for number in numbers[-15:])
+        seconds = boss.prepare(*numbers)
         memory = int(Path(f"/proc/{server}/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
-        print(f"{numbers.stop} images: prepared in {seconds:.0f} s; server {memory:.0f} MiB; first start {start:.3f} s", flush=True)
+        print(f"{numbers.stop} images: prepared in {seconds:.0f} s; server {memory:.0f} MiB", flush=True)
+    started = range(count)[-40:]
+    control.prepare(*started)
+    boss.add_node()
+    control.add_node()
+    ours, theirs = zip(*((boss.start(number, TRUE), control.start(number, TRUE)) for number in started), strict=True)
+    report("first start of an image, s", list(ours), f"with {len(started)} images", list(theirs))
 
 
 def main() -> None:
@@ -120,7 +136,7 @@ def main() -> None:
     with ExitStack() as stack:
         if options.what == "images":
             serve_small_images(stack, options.count, options.input)
-            measure_images(Cluster(stack, options.programs), options.count)
+            measure_images(Cluster(stack, options.programs), Cluster(stack, options.programs), options.count)
             return
         config = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "registry.yml"
         storage = {"filesystem": {"rootdirectory": str(options.input.resolve())}}

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures prepared images against Docker and against an earlier release, on hosts with links of 1 Gbit/s.
+"""Measures prepared images against Docker or against an earlier release, on hosts with links of 1 Gbit/s.
 
 Needs root, a new network namespace (`unshare --net`), and `dockerd`, `docker` and `docker-registry` in PATH.
 """
@@ -182,7 +182,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("storage", type=Path, help="the directory that build.py has filled")
     parser.add_argument("programs", type=Path, help="the directory with the binaries to measure")
-    parser.add_argument("release", type=Path, help="the directory with the binaries of the earlier release")
+    parser.add_argument("release", type=Path, nargs="?", help="compare with the release in this directory instead of Docker")
     parser.add_argument("--images", type=int, default=40)
     parser.add_argument("--rounds", type=int, default=3, choices=(1, 2, 3))
     options = parser.parse_args()
@@ -195,14 +195,18 @@ def main() -> None:
         storage = {"filesystem": {"rootdirectory": str(options.storage.resolve())}}
         config.write_text(json.dumps({"version": "0.1", "storage": storage, "http": {"addr": REGISTRY}}))
         spawn(stack, "docker-registry", "serve", config)
-        boss, release = Cluster(stack, options.programs), Cluster(stack, options.release)
+        boss = Cluster(stack, options.programs)
+        if options.release:
+            release = Cluster(stack, options.release)
+            measure_first_use(boss, release, options.rounds)
+            boss.add_node()
+            measure_warm(boss, release)
+            return
         empty = boss.first.stored_gigabytes()
-        measure_first_use(boss, release, options.rounds)
-        print(f"preparing the other images, s: {boss.prepare(*range(options.images)):.2f}", flush=True)
+        print(f"preparing {options.images} images, s: {boss.prepare(*range(options.images)):.2f}", flush=True)
         stored = boss.first.stored_gigabytes() - empty
         measure_empty_node(boss, options.rounds)
         measure_set(boss, options.images, stored)
-        measure_warm(boss, release)
 
 
 if __name__ == "__main__":
