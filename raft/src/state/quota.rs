@@ -9,6 +9,7 @@ mod forecast;
 mod measure;
 mod resources;
 mod shared;
+mod warm;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -33,7 +34,7 @@ pub use self::{
 use super::{
     outcome::Rejection,
     record::Record,
-    version::{ApplyVersion, QUOTA_EXEMPTS_EXISTING_PODS},
+    version::{ApplyVersion, QUOTA_EXEMPTS_EXISTING_PODS, WARM_SANDBOXES},
 };
 
 /// The limits of one ResourceQuota.
@@ -94,14 +95,24 @@ impl QuotaLedger {
         let before = before.map(|record| &*record.object);
         let after = after.map(|record| &*record.object);
         self.shared.change(&key.namespace, before, after);
+        self.change_account(&key.namespace, before, after);
+        let [before, after] =
+            [before, after].map(|object| object.filter(|object| warm::is_warm(object)));
+        if before.or(after).is_some() {
+            self.change_account(&warm::account(&key.namespace), before, after);
+        }
+    }
+
+    fn change_account(
+        &mut self,
+        account: &str,
+        before: Option<&v1::Object>,
+        after: Option<&v1::Object>,
+    ) {
         if !has_same_usage(before, after) {
-            self.extended.add(&key.namespace, extended::growth(before, after));
+            self.extended.add(account, extended::growth(before, after));
             let [before, after] = [before, after].map(|object| object.map(measure));
-            self.change_usage(
-                &key.namespace,
-                before.unwrap_or_default(),
-                after.unwrap_or_default(),
-            );
+            self.change_usage(account, before.unwrap_or_default(), after.unwrap_or_default());
         }
     }
 
@@ -192,8 +203,30 @@ impl QuotaLedger {
         &self,
         version: ApplyVersion,
         namespace: &str,
+        steps: impl Iterator<Item = ObjectChange<'a>> + Clone,
+    ) -> Result<(), Rejection> {
+        if version < WARM_SANDBOXES || !self.quotas.contains_key(namespace) {
+            return self.check_growth(version, namespace, None, steps);
+        }
+        if steps.clone().any(|step| step.after.is_some_and(warm::is_warm)) {
+            self.check_growth(version, namespace, None, steps.clone())?;
+        }
+        let ignored = warm::account(namespace);
+        self.check_growth(version, namespace, Some(&ignored), steps.map(ObjectChange::without_warm))
+    }
+
+    /// Like `check`, without the usage of the account `ignored`.
+    fn check_growth<'a>(
+        &self,
+        version: ApplyVersion,
+        namespace: &str,
+        ignored: Option<&str>,
         steps: impl Iterator<Item = ObjectChange<'a>>,
     ) -> Result<(), Rejection> {
+        let used = |resource| {
+            let ignored = ignored.map_or(0, |account| self.used(account, resource));
+            self.used(namespace, resource).saturating_sub(ignored)
+        };
         let Some(rules) = self.quotas.get(namespace) else { return Ok(()) };
         let mut growth: BTreeMap<QuotaResource, i128> = BTreeMap::new();
         let mut extended_growth = extended::Growth::new();
@@ -209,20 +242,26 @@ impl QuotaLedger {
             }
         }
         for rule in rules.values() {
-            self.extended.check(namespace, rule, &extended_growth)?;
+            self.extended.check(namespace, ignored, rule, &extended_growth)?;
             for (candidate, hard) in rule
                 .hard
                 .iter()
                 .filter(|(limited_resource, _)| limited_resource.is_enforced_at(version))
             {
                 let requested = growth.get(candidate).copied().unwrap_or_default();
-                self.check_one(namespace, rule, *candidate, u128::from(*hard), requested)?;
+                Self::check_one(rule, *candidate, used(*candidate), u128::from(*hard), requested)?;
             }
             for (resource, requested) in &growth {
                 if let QuotaResource::Objects(kind) = resource
                     && let Some(hard) = rule.custom.get(kind.plural())
                 {
-                    self.check_one(namespace, rule, *resource, u128::from(*hard), *requested)?;
+                    Self::check_one(
+                        rule,
+                        *resource,
+                        used(*resource),
+                        u128::from(*hard),
+                        *requested,
+                    )?;
                 }
             }
         }
@@ -230,15 +269,13 @@ impl QuotaLedger {
     }
 
     fn check_one(
-        &self,
-        namespace: &str,
         rule: &QuotaLimits,
         resource: QuotaResource,
+        used: u128,
         hard: u128,
         requested: i128,
     ) -> Result<(), Rejection> {
         let Ok(requested) = u128::try_from(requested) else { return Ok(()) };
-        let used = self.used(namespace, resource);
         if requested == 0 || used.saturating_add(requested) <= hard {
             return Ok(());
         }
@@ -280,10 +317,14 @@ impl QuotaLedger {
     }
 
     /// The quota as readers see it, with its current usage in the status.
-    pub(super) fn with_status(&self, record: &Record) -> Option<Record> {
+    pub(super) fn with_status(&self, record: &Record, allows_warm: bool) -> Option<Record> {
         let mut object = record.object.clone();
         let Some(Body::ResourceQuota(quota)) = object.body.as_mut() else { return None };
         quota.status = self.status(&record.key.namespace, &record.key.name);
+        if let Some(status) = quota.status.as_mut().filter(|_| allows_warm) {
+            let count = self.used(&warm::account(&record.key.namespace), QuotaResource::Pods);
+            status.used.insert(boss_proto::warm::QUOTA_USAGE.to_owned(), count.to_string());
+        }
         Record::new(object)
     }
 }

@@ -322,7 +322,10 @@ impl Registry {
     /// A quota with its current usage in the status, or `None` for other kinds.
     #[must_use]
     pub fn quota_with_status(&self, record: &Record) -> Option<Record> {
-        self.ledger.with_status(record)
+        if record.kind() != Kind::ResourceQuota {
+            return None;
+        }
+        self.ledger.with_status(record, self.allows_warm(&record.key.namespace) == Some(true))
     }
 
     pub(super) fn ledger(&self) -> &QuotaLedger {
@@ -332,8 +335,9 @@ impl Registry {
     pub(super) fn check_quota<'a>(
         &self,
         namespace: &str,
-        steps: impl Iterator<Item = quota::ObjectChange<'a>>,
+        steps: impl Iterator<Item = quota::ObjectChange<'a>> + Clone,
     ) -> Result<(), Rejection> {
+        steps.clone().try_for_each(|step| self.check_warm(namespace, step))?;
         self.ledger.check(self.apply_version, namespace, steps)
     }
 

@@ -92,6 +92,8 @@ pub struct PodSummary {
     pub uses_snapshot: bool,
     /// Whether it was claimed from a pool.
     pub is_claimed: bool,
+    /// See [`boss_proto::warm::is_warm`].
+    pub is_warm: bool,
     /// Whether it has the annotation [`COUNTED_BY_JOB`].
     pub is_counted: bool,
     /// Whether it has the finalizer [`JOB_FINALIZER`].
@@ -178,6 +180,7 @@ impl PodSummary {
                 snapshots::used_by(spec).next().or_else(|| mounted.next()).is_some()
             }),
             is_claimed: annotation(CLAIM_ANNOTATION).is_some(),
+            is_warm: boss_proto::warm::is_warm(pod),
             is_counted: annotation(COUNTED_BY_JOB).is_some(),
             has_job_finalizer: metadata
                 .finalizers

@@ -153,6 +153,16 @@ impl Write {
         Self { preconditions: Some(unchanged_precondition(observed)), ..Self::delete(observed) }
     }
 
+    /// Deletes a pod without a grace period, if it is unchanged since `observed`.
+    #[must_use]
+    pub(crate) fn kill_unchanged(observed: &Record) -> Self {
+        let mut write = Self::delete_unchanged(observed);
+        if let Some(Action::Delete(delete)) = &mut write.action {
+            delete.grace_period_seconds = Some(0);
+        }
+        write
+    }
+
     /// Deletes the object with this uid in the foreground, after its dependents.
     #[must_use]
     pub(crate) fn delete_in_foreground(observed: &Record) -> Self {

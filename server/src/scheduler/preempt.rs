@@ -3,6 +3,7 @@
 
 mod budgets;
 mod reclaim;
+mod warm;
 
 use std::{
     cmp::Reverse,
@@ -17,7 +18,10 @@ use boss_raft::state::{
     feasible::{Rejected, ResourceAmounts},
 };
 
-pub(super) use self::reclaim::{may_reclaim, reclaim};
+pub(super) use self::{
+    reclaim::{may_reclaim, reclaim},
+    warm::{is_warm, preempt_warm},
+};
 use super::{
     Cluster, Evaluator, NoFit,
     cluster::{AssignedPod, priority_of},
@@ -37,14 +41,25 @@ pub struct Preemption {
     /// The pods that still have to be deleted. Empty if the pods that are already terminating free
     /// enough.
     pub victims: Vec<Arc<Record>>,
-    /// Whether the victims return borrowed capacity, rather than yield to a higher priority.
-    pub is_reclaim: bool,
+    /// Why the victims yield.
+    pub cause: Cause,
+}
+
+/// The reason why the victims of a preemption yield.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// They have a lower priority.
+    Priority,
+    /// They return borrowed capacity.
+    Reclaim,
+    /// They are unclaimed warm sandboxes.
+    Warm,
 }
 
 impl fmt::Display for Preemption {
     /// The text stays the same during the preemption, so that the status is not rewritten.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_reclaim {
+        if self.cause == Cause::Reclaim {
             return write!(f, "reclaiming borrowed capacity on node {}", self.node);
         }
         write!(f, "preempting pods of lower priority on node {}", self.node)
@@ -158,7 +173,7 @@ impl Simulation<'_> {
             .into_iter()
             .chain(reprievable)
             .for_each(|assigned| self.cluster.insert_pod(assigned));
-        Some(Preemption { node, provider: provider?, victims, is_reclaim: false })
+        Some(Preemption { node, provider: provider?, victims, cause: Cause::Priority })
     }
 
     /// Returns a provider that could run the pod on the node in the current model.

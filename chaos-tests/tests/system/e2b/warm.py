@@ -96,7 +96,37 @@ class Warm(unittest.TestCase):
         build(2)
         self.assertEqual(self.create(305, template="app").files.read("/tmp/version"), "2\n")
 
-    def test_no_warm_pod_uses_a_quota(self):
+    def switch(self, setting):
+        bossctl("annotate", "namespace", "default", f"boss.dev/warm-sandboxes={setting}")
+        self.addCleanup(bossctl, "annotate", "namespace", "default", "boss.dev/warm-sandboxes-")
+
+    def opt_in(self, pods_max):
+        bossctl("delete", "pods", "--all", "--grace-period", "0")
+        self.switch("true")
+        self.apply({"kind": "ResourceQuota", "metadata": {"name": "pods"}, "spec": {"hard": {"pods": str(pods_max)}}})
+
+    def test_a_namespace_turns_warm_sandboxes_off(self):
+        self.assertRaises(subprocess.CalledProcessError, self.switch, "off")
+        self.switch("false")
+        for _ in range(6):
+            self.create(306).commands.run("true")
+            self.assertEqual(unclaimed(306), {})
+
+    def test_a_namespace_with_a_quota_opts_in(self):
+        self.opt_in(100)
+        # On a busy machine, a claim can time out and become a cold start.
+        self.assertTrue(any(self.warm_up(size) == self.create(size).sandbox_id for size in range(320, 324)))
+
+    def test_a_request_gets_the_quota_that_a_warm_sandbox_uses(self):
+        # This leaves room for a late warm sandbox of the previous test.
+        self.opt_in(5)
+        name = self.warm_up(307)
+        self.create(308)
+        self.create(309)
+        self.assertNotIn("deletionTimestamp", unclaimed(307)[name]["metadata"])
+        self.assertRaisesRegex(Exception, "(?i)timed? ?out", self.create, 307, request_timeout=1)
+
+    def test_a_namespace_with_a_quota_gets_none_by_default(self):
         self.apply({"kind": "ResourceQuota", "metadata": {"name": "pods"}, "spec": {"hard": {"pods": "100"}}})
         for _ in range(8):
             self.create(304).commands.run("true")

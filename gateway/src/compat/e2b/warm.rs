@@ -16,6 +16,7 @@ use boss_proto::{
     lifetime::{self, ExpiryAction},
     object::Resource,
     snapshots, v1,
+    warm::{EXPIRY_SECONDS, LABEL as WARM_LABEL, QUOTA_USAGE},
 };
 use futures_util::FutureExt;
 use prost::Message;
@@ -29,8 +30,6 @@ use crate::compat::{
     pods::{self, PodGuard},
 };
 
-/// The label of an unclaimed pod.
-const WARM_LABEL: &str = "boss.dev/warm";
 /// The annotation with the time of the claim, in Unix milliseconds.
 const CLAIMED_AT: &str = "e2b.boss.dev/claimed-at";
 /// The annotations that a pod gets with the claim. None of them affects its start.
@@ -40,13 +39,11 @@ const CLAIM_ANNOTATIONS: [&str; 4] = [
     annotations::PROXY_HOST,
     annotations::PUBLIC_PORTS,
 ];
-/// The servers delete an unclaimed pod after this time, even if this process has exited.
-const EXPIRY_SECONDS: u32 = 30;
 /// Keeps the start of the next pod from competing with the caller's first command.
 const START_DELAY: Duration = Duration::from_millis(100);
 /// A pod that takes longer probably waits for capacity, which others need more.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request waits for the node to answer, and then to remove an unusable pod.
+/// How long a request waits for the node to answer.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The warm sandboxes that this process has started.
@@ -82,8 +79,6 @@ pub(super) async fn claim(call: &RestRequest, requested: &v1::Pod) -> Option<Pod
     let unclaimed = PodGuard::new(sandbox, api.tasks());
     let Some(pod) = update(call, &unclaimed.sandbox, requested).boxed().await else {
         lock(api).back_off(&key, api.clock().monotonic());
-        // The pod may count toward a new quota, which would reject the cold start.
-        let _ = timeout(CHECK_TIMEOUT, unclaimed.sandbox.remove(Some(0)).boxed()).await;
         return None;
     };
     unclaimed.keep();
@@ -170,9 +165,12 @@ async fn dry_run(client: &Client, pod: &v1::Pod) -> Option<v1::Pod> {
 async fn start(api: Api, client: Client, mut pod: v1::Pod) -> Option<String> {
     tokio::time::sleep(START_DELAY).await;
     let metadata = pod.metadata.as_mut()?;
-    // A warm pod counts toward quotas, so it could cause a requested pod to be rejected.
+    // Older servers would accept the pod, and then reject requested pods for the quota that it uses.
     let quotas = client.api::<v1::ResourceQuota>(&*metadata.namespace).list().boxed().await.ok()?;
-    if !quotas.items.is_empty() {
+    let has_opted_in = |quota: &v1::ResourceQuota| {
+        quota.status.as_ref().is_some_and(|status| status.used.contains_key(QUOTA_USAGE))
+    };
+    if !quotas.items.iter().all(has_opted_in) {
         return None;
     }
     metadata.name = random_id(&api);
@@ -181,13 +179,11 @@ async fn start(api: Api, client: Client, mut pod: v1::Pod) -> Option<String> {
     pod.spec.as_mut()?.expiry =
         Some(v1::Expiry { after_seconds: EXPIRY_SECONDS, action, expires_at: None });
     let admitted = dry_run(&client, &pod).await?;
-    if !has_usable_image(&client, &admitted).await {
+    if !boss_proto::warm::is_warm(&admitted) || !has_usable_image(&client, &admitted).await {
         return None;
     }
     let admitted = admitted.spec?;
-    let expires =
-        admitted.expiry.as_ref().is_some_and(|expiry| expiry.after_seconds == EXPIRY_SECONDS);
-    if !expires || !can_start_ahead(&admitted) || has_injected_inputs(&admitted) {
+    if !can_start_ahead(&admitted) || has_injected_inputs(&admitted) {
         return None;
     }
     let guard = pods::create(&api, &client, pod).boxed().await.ok()?;

@@ -39,12 +39,14 @@ impl ExtendedUsage {
     pub(super) fn check(
         &self,
         namespace: &str,
+        ignored: Option<&str>,
         quota: &QuotaLimits,
         growth: &Growth<'_>,
     ) -> Result<(), Rejection> {
         for (name, requested) in growth.iter().filter(|(_, amount)| **amount > 0) {
             let Some(hard) = quota.extended.get(*name) else { continue };
-            let used = self.used(namespace, name);
+            let used =
+                self.used(namespace, name) - ignored.map_or(0, |account| self.used(account, name));
             if used + requested > i128::from(*hard) {
                 return Err(Rejection::QuotaExceeded {
                     quota: quota.name.clone(),

@@ -450,3 +450,72 @@ fn storage_is_limited_from_apply_version_8_on_and_earlier_claims_count() {
     let rejection = expect_quota_exceeded(cluster.submit(admin(), create(claim("b", "1Gi"))));
     assert_eq!(rejection, strings(("q", "requests.storage", "2Gi", "1Gi", "1Gi")));
 }
+
+/// A pod with the label of a warm sandbox that expires after this time.
+fn warm_pod(name: &str, seconds: u64) -> v1::Object {
+    let mut pod = v1::Pod::try_from_object(pod(name)).unwrap();
+    pod.metadata.as_mut().unwrap().labels.insert(boss_proto::warm::LABEL.into(), "true".into());
+    let expires_at = Some(boss_proto::lifetime::timestamp(START_MS + seconds * 1_000));
+    pod.spec.as_mut().unwrap().expiry =
+        Some(v1::Expiry { after_seconds: 30, action: "Delete".into(), expires_at });
+    pod.into_object()
+}
+
+fn opted_in(version: ApplyVersion, pods: &str) -> Cluster {
+    let mut cluster = Cluster::with_version(version, Limits::default());
+    let mut default = namespace("default");
+    let annotations = &mut default.metadata_mut().unwrap().annotations;
+    annotations.insert(boss_proto::warm::ANNOTATION.into(), "true".into());
+    cluster.must_write(admin(), update(default));
+    cluster.must_write(admin(), create(quota("q", &[("pods", pods), ("count/pods", pods)])));
+    cluster
+}
+
+#[test]
+fn a_warm_sandbox_takes_the_quota_of_other_pods_only_at_older_versions() {
+    for (version, fits) in [(ApplyVersion::WITH_QUEUES, false), (WARM_SANDBOXES, true)] {
+        let mut cluster = opted_in(version, "1");
+        cluster.must_write(admin(), create(warm_pod("warm", 30)));
+        let outcome = cluster.submit(admin(), create(pod("requested")));
+        assert_eq!(matches!(outcome, Outcome::Written { .. }), fits, "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_quota_refuses_warm_sandboxes_unless_the_namespace_opts_in() {
+    let mut cluster = Cluster::new();
+    cluster.must_write(admin(), create(warm_pod("before", 30)));
+    cluster.must_write(admin(), create(quota("q", &[("pods", "9")])));
+    let outcome = cluster.submit(admin(), create(warm_pod("after", 30)));
+    assert!(matches!(outcome, Outcome::Rejected(Rejection::Invalid { .. })), "{outcome:?}");
+}
+
+proptest! {
+    #[test]
+    fn warm_sandboxes_need_unused_quota_and_extending_one_is_a_claim(
+        steps in vec((0..6_u8, any::<bool>()), 0..30),
+    ) {
+        let mut cluster = opted_in(WARM_SANDBOXES, "3");
+        let mut warm_by_name = BTreeMap::<String, bool>::new();
+        for (number, is_warm) in steps {
+            let name = format!("p{number}");
+            let requested = warm_by_name.values().filter(|is_warm| !**is_warm).count();
+            let (action, fits) = match (warm_by_name.get(&name).copied(), is_warm) {
+                (None, true) => (create(warm_pod(&name, 30)), warm_by_name.len() < 3),
+                (None, false) => (create(pod(&name)), requested < 3),
+                (Some(true), false) => (update(warm_pod(&name, 32)), requested < 3),
+                (Some(_), _) => {
+                    cluster.must_write(admin(), delete(&key(&name)));
+                    warm_by_name.remove(&name);
+                    continue;
+                }
+            };
+            if fits {
+                cluster.must_write(admin(), action);
+                warm_by_name.insert(name, is_warm);
+            } else {
+                expect_quota_exceeded(cluster.submit(admin(), action));
+            }
+        }
+    }
+}

@@ -17,8 +17,21 @@ impl Handler for v1::Namespace {
         runtime::check_label(request.old(), self, report);
         image_pulls::check_namespace(request.old(), self, report);
         crate::admission::queue::check_namespace(self, report);
+        check_warm_sandboxes(self, report);
         request.context.check_image_keys(request.old(), self, report);
         request.context.check_encryption_setting(request.key, request.old(), self, report);
+    }
+}
+
+fn check_warm_sandboxes(namespace: &v1::Namespace, report: &mut Report) {
+    let key = boss_proto::warm::ANNOTATION;
+    let setting = namespace.metadata.as_ref().and_then(|metadata| metadata.annotations.get(key));
+    if setting.is_some_and(|text| text.parse::<bool>().is_err()) {
+        report.add(
+            format!("metadata.annotations[{key:?}]"),
+            "is not a boolean",
+            "use true or false",
+        );
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use boss_proto::ids::NodeName;
 use boss_raft::state::Record;
 
-use super::{Preemption, Simulation, is_resolvable_by_preemption, reprieve_order};
+use super::{Cause, Preemption, Simulation, is_resolvable_by_preemption, reprieve_order};
 use crate::scheduler::{Cluster, NoFit, cluster::priority_of, shares::Amounts};
 
 /// The number of pods of one namespace that wait for their victims at the same time.
@@ -80,5 +80,5 @@ pub(in crate::scheduler) fn reclaim(
             simulation.select_victims(node, &others)
         })
     });
-    Some(Preemption { is_reclaim: true, ..preemption? })
+    Some(Preemption { cause: Cause::Reclaim, ..preemption? })
 }

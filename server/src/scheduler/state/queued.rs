@@ -21,7 +21,7 @@ use crate::scheduler::{
     find_placement, moves,
     order::{Operation, Rank, resume_move_id},
     place,
-    preempt::may_reclaim,
+    preempt::{may_reclaim, preempt_warm},
     queue::QueuedPod,
     unsatisfiable,
 };
@@ -164,7 +164,7 @@ impl SchedulerState {
                 let no_fit = place(&mut self.cluster, pod).err()?;
                 self.find_victims(pod, &no_fit, context).map(Attempt::Preempt)
             }
-            None => None,
+            None => preempt_warm(&mut self.cluster, pod, context.view).map(Attempt::Preempt),
         }
     }
 

@@ -1,0 +1,55 @@
+//! The quota rules for warm sandboxes. One must fit beside all other pods, but other pods need not
+//! fit beside it. See docs/decisions/0203-work-for-each-sandbox.md.
+
+use boss_proto::{key::Key, kind::Kind, v1::Object, warm};
+
+use super::{ObjectChange, measure};
+use crate::state::{Registry, Rejection, version::WARM_SANDBOXES};
+
+/// The ledger's name for the part of a namespace's usage that is warm. No namespace has this name.
+pub(super) fn account(namespace: &str) -> String {
+    format!("{namespace}/warm")
+}
+
+pub(super) fn is_warm(object: &Object) -> bool {
+    measure::pod(object).is_some_and(warm::is_warm)
+}
+
+impl ObjectChange<'_> {
+    /// The change as if warm sandboxes did not exist, so that a claim is a creation.
+    pub(super) fn without_warm(self) -> Self {
+        let [before, after] =
+            [self.before, self.after].map(|object| object.filter(|object| !is_warm(object)));
+        Self { before, after, ..self }
+    }
+}
+
+impl Registry {
+    /// Whether the namespace allows warm sandboxes, or `None` at an apply version without the rule.
+    pub(in crate::state) fn allows_warm(&self, namespace: &str) -> Option<bool> {
+        (self.apply_version() >= WARM_SANDBOXES).then(|| {
+            let record = self.get(&Key::cluster(Kind::Namespace, namespace));
+            match record.and_then(|record| record.metadata().annotations.get(warm::ANNOTATION)) {
+                Some(setting) => setting == "true",
+                None => !self.ledger().quotas.contains_key(namespace),
+            }
+        })
+    }
+
+    /// Rejects a new warm sandbox in a namespace that does not allow them.
+    pub(in crate::state) fn check_warm(
+        &self,
+        namespace: &str,
+        change: ObjectChange<'_>,
+    ) -> Result<(), Rejection> {
+        let is_new = change.after.is_some_and(is_warm) && !change.before.is_some_and(is_warm);
+        if !is_new || self.allows_warm(namespace) != Some(false) {
+            return Ok(());
+        }
+        Err(Rejection::invalid(
+            format!("metadata.labels[{:?}]", warm::LABEL),
+            format!("warm sandboxes are turned off in namespace {namespace}"),
+            format!("remove the label, or annotate the namespace with {}=true", warm::ANNOTATION),
+        ))
+    }
+}
