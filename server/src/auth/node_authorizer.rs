@@ -8,6 +8,7 @@
 use boss_proto::{
     credentials,
     ids::NodeName,
+    intent::PodPhase,
     key::Key,
     kind::Kind,
     references,
@@ -28,7 +29,8 @@ const SERVICES: [&str; 5] = [
     "/boss.v1.StorageBlobs/",
 ];
 /// The methods of other services that agents may call.
-const METHODS: [&str; 8] = [
+const METHODS: [&str; 9] = [
+    "/boss.v1.History/Replicate",
     "/boss.v1.Accounting/GetNodeQuota",
     "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Sandboxes/ConfirmMembership",
@@ -99,10 +101,24 @@ fn is_claim_from(record: &Record, node: &NodeName) -> bool {
     origin.is_some_and(|origin| origin.previous_node == node.as_str())
 }
 
+/// Returns the node's pods in a namespace. An agent mostly reads for a pod that it is starting, so
+/// a search in this order rarely decodes the running ones.
+fn pending_first<'v>(
+    view: &'v View,
+    node: &'v NodeName,
+    namespace: &'v str,
+) -> impl Iterator<Item = &'v Record> {
+    [true, false].into_iter().flat_map(move |is_pending| {
+        view.pods_on_node(node).map(|record| &**record).filter(move |record| {
+            record.key.namespace == namespace
+                && record.is_pod_matching(|pod| (pod.phase == PodPhase::Pending) == is_pending)
+        })
+    })
+}
+
 /// Returns whether a pod bound to the node references the object.
 fn is_referenced_by_pod_on(node: &NodeName, key: &Key, view: &View) -> bool {
-    let mut pods = view.pods_on_node(node).filter(|record| record.key.namespace == key.namespace);
-    pods.any(|record| {
+    pending_first(view, node, &key.namespace).any(|record| {
         let spec = record.pod().and_then(|pod| pod.spec.as_ref());
         spec.is_some_and(|spec| references::names(spec, key.kind, &key.name))
     })
@@ -113,7 +129,7 @@ fn is_ca_of_pod_on(node: &NodeName, key: &Key, view: &View) -> bool {
     let Some(namespace) = key.name.strip_prefix(credentials::CA_SECRET_PREFIX) else {
         return false;
     };
-    let pods = view.pods_on_node(node).filter(|record| record.key.namespace == namespace);
+    let pods = pending_first(view, node, namespace);
     let mut specs = pods.filter_map(|record| record.pod()?.spec.as_ref());
     *key == credentials::ca_secret(namespace) && specs.any(|spec| !credentials::of(spec).is_empty())
 }

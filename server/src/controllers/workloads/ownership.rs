@@ -57,6 +57,18 @@ pub(super) fn owned<'v>(view: &'v View, owner: &Record, kind: Kind) -> Vec<&'v A
     keys.filter_map(|key| view.get(key)).filter(is_owned).collect()
 }
 
+/// Whether the indexes show that the workload's plan visits at most `count` pods.
+pub(super) fn has_at_most(view: &View, owner: &Record, count: usize) -> bool {
+    // The plans of other kinds also visit nodes, claims or a whole namespace.
+    [Kind::Deployment, Kind::ReplicaSet, Kind::Job].contains(&owner.kind())
+        && selector_of(&owner.object)
+            .and_then(|labels| {
+                view.candidates_max(Kind::Pod, &Selector { labels, ..Selector::default() })
+            })
+            .is_some_and(|selected| selected <= count)
+        && view.owners().dependents(&owner.uid()).nth(count).is_none()
+}
+
 /// Returns the object's controller reference.
 pub(super) fn controller_of(record: &Record) -> Option<&v1::OwnerReference> {
     record.metadata().owner_references.iter().find(|reference| reference.controller)

@@ -216,7 +216,7 @@ impl<W: Workload> Reconciler<W> {
     async fn plan(&mut self, view: &View) -> (Vec<Write>, Vec<PendingWrite>) {
         let now_ms = self.now_ms(view);
         let plans = match self.next_workload(view, now_ms) {
-            Some(first) => scan(view, || self.plan_round(view, first, now_ms)),
+            Some(first) => self.plan_round(view, first, now_ms),
             None => Vec::new(),
         };
         let mut writes = Vec::new();

@@ -8,18 +8,24 @@ use boss_raft::state::{Record, View};
 
 use super::{
     super::{
+        ownership::has_at_most,
         pacing::PODS_PER_PLAN_MAX,
         plan::{Action, Plan, PlanInput},
     },
     Reconciler, THROTTLE_MAX, Workload,
 };
-use crate::admission::webhooks::{Operation, any_rule_matches};
+use crate::{
+    admission::webhooks::{Operation, any_rule_matches},
+    scan::scan,
+};
 
 /// The maximum number of workloads in one round. Their writes share log entries.
 const OBJECTS_PER_ROUND: usize = 64;
 /// A round takes no further workload once it has this many writes, because each holds a decoded
 /// object until the round ends.
 const WRITES_PER_ROUND: usize = 512;
+/// Up to this many pods, a plan costs less than the thread handoff of a [`scan`].
+const SMALL_WORKLOAD_PODS: usize = 128;
 
 impl<W: Workload> Reconciler<W> {
     /// Plans `first`, and further queued workloads while the round has room.
@@ -79,7 +85,9 @@ impl<W: Workload> Reconciler<W> {
         let key = &record.key;
         let rejection = self.rejections.get(key);
         let started = self.clock.monotonic();
-        let mut plan = W::plan(PlanInput { view, record, now_ms, rejected: rejection });
+        let work = || W::plan(PlanInput { view, record, now_ms, rejected: rejection });
+        let is_small = has_at_most(view, record, SMALL_WORKLOAD_PODS);
+        let mut plan = if is_small { work() } else { scan(view, work) };
         let elapsed = self.clock.monotonic().saturating_sub(started);
         self.throttle = (self.throttle + elapsed * W::THROTTLE_FACTOR_WHILE_BUSY).min(THROTTLE_MAX);
         plan.requeue_at(rejection.map(|rejection| rejection.retry_at_ms));

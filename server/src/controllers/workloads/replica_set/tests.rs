@@ -102,3 +102,19 @@ fn a_pod_counts_as_available_once_it_was_ready_for_long_enough() {
     world.settle();
     assert_eq!(status(&world), [1, 1, 1, 0]);
 }
+
+#[test]
+fn the_size_of_a_plan_includes_adoptable_pods_but_not_those_of_other_workloads() {
+    let mut world = TestCluster::with(WEB);
+    world.create(&WEB.replace("web", "other"));
+    world.settle();
+    let size = |world: &TestCluster| {
+        let set = world.record::<ReplicaSet>("web");
+        (0..9).find(|count| super::ownership::has_at_most(&world.view(), &set, *count))
+    };
+    assert_eq!(size(&world), Some(3));
+    world.create(
+        "kind: Pod\nmetadata: {name: a, labels: {app: web}}\nspec: {containers: [{image: web}]}",
+    );
+    assert_eq!(size(&world), Some(4));
+}
