@@ -18,6 +18,7 @@ use std::{io, sync::Arc};
 
 use boss_base::{
     clock::Clock,
+    stage_cpu::StageCpu,
     tasks::{OnExit, Tasks},
 };
 use tokio::sync::{mpsc, oneshot, watch};
@@ -95,7 +96,11 @@ impl Log {
             _lock: lock,
         };
         tasks
-            .spawn_on_thread("log-writer", OnExit::StopProcess, writer.run())
+            .spawn_on_thread(
+                "log-writer",
+                OnExit::StopProcess,
+                StageCpu::new("log").measure_future(Box::pin(writer.run())),
+            )
             .map_err(OpenError::io(dir))?;
         Ok(Self { shared, jobs, durable: durable_receiver, failure: failure_receiver, tasks })
     }

@@ -11,12 +11,13 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_bench::{
     compare,
     scenarios::{
-        ContainerLoad, FailoverCause, NetworkLoad, NodeMetricsLoad, QueueLoad, ScaleLoad,
-        SchedulingLoad, measure_builds, measure_claims, measure_commands, measure_compat_apis,
-        measure_containers, measure_credentials, measure_docker, measure_failover, measure_forks,
-        measure_hibernation, measure_idle, measure_kubernetes, measure_networks,
-        measure_node_metrics, measure_pod_start, measure_proxy, measure_queue, measure_scale,
-        measure_scheduling, measure_tunnels, measure_vms, measure_wake, measure_wasm,
+        ContainerLoad, FailoverCause, LifeCycleLoad, NetworkLoad, NodeMetricsLoad, QueueLoad,
+        ScaleLoad, SchedulingLoad, measure_builds, measure_claims, measure_commands,
+        measure_compat_apis, measure_containers, measure_credentials, measure_docker,
+        measure_failover, measure_forks, measure_hibernation, measure_idle, measure_kubernetes,
+        measure_life_cycles, measure_networks, measure_node_metrics, measure_pod_start,
+        measure_proxy, measure_queue, measure_scale, measure_scheduling, measure_tunnels,
+        measure_vms, measure_wake, measure_wasm,
     },
     versus::{self, Load},
 };
@@ -86,7 +87,8 @@ enum Benchmark {
     },
     /// A create through fast-sandbox's API; create, exec and remove through BoxRun's; E2B's SDK
     /// compared with the docker CLI. Needs root and a dockerd in PATH.
-    ForeignApis {
+    #[command(alias = "foreign-apis")]
+    CompatApis {
         /// Number of runs of each API.
         #[arg(long, default_value_t = 100)]
         runs: usize,
@@ -165,7 +167,8 @@ enum Benchmark {
     },
     /// Time to schedule all replicas of a deployment on simulated nodes, and one more pod when many
     /// exist.
-    Placing {
+    #[command(alias = "placing")]
+    Scheduling {
         /// Simulated nodes.
         #[arg(long, default_value_t = 100)]
         nodes: usize,
@@ -183,6 +186,9 @@ enum Benchmark {
     /// Thousands of simulated nodes and their pods: joining, starting, churn and faults.
     /// BOSS_CHAOS_BINARIES names another directory with the binaries.
     Scale(ScaleLoad),
+    /// The servers' CPU time, serial stages and writes for a sandbox that is created, runs, exits and
+    /// is deleted, among many others on simulated nodes.
+    LifeCycles(LifeCycleLoad),
     /// A burst that exceeds the simulated nodes, and a second team: shares and the time to refill a place.
     Queue(QueueLoad),
     /// Containers compared with runc and Docker: single starts, concurrent starts and image pulls.
@@ -391,7 +397,7 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         Benchmark::Docker { runs } => {
             text_only(tokio::task::block_in_place(|| measure_docker(spec, runs))?)
         }
-        Benchmark::ForeignApis { runs } => {
+        Benchmark::CompatApis { runs } => {
             text_only(tokio::task::block_in_place(|| measure_compat_apis(spec, runs))?)
         }
         Benchmark::Wake { runs } => text_only(measure_wake(spec, runs).await?.to_string()),
@@ -404,7 +410,7 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         Benchmark::PodStart { pods } => {
             text_only(Box::pin(measure_pod_start(spec, pods)).await.to_string())
         }
-        Benchmark::Placing { nodes, replicas, rounds, standing } => {
+        Benchmark::Scheduling { nodes, replicas, rounds, standing } => {
             let load = SchedulingLoad { replicas, rounds, background: standing };
             let measured = Box::pin(measure_scheduling(Spec { nodes, ..spec }, load)).await?;
             text_only(measured.to_string())
@@ -412,6 +418,10 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         Benchmark::Queue(load) => {
             let report = |line: &str| println!("{line}");
             text_only(Box::pin(measure_queue(spec, load, &report)).await?.to_string())
+        }
+        Benchmark::LifeCycles(load) => {
+            let report = |line: &str| println!("{line}");
+            text_only(Box::pin(measure_life_cycles(spec, load, &report)).await?.to_string())
         }
         Benchmark::Scale(load) => {
             let report = |line: &str| println!("{line}");

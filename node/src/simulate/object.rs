@@ -4,6 +4,7 @@
 use boss_client::{Client, Error};
 use boss_proto::{
     ids::Uid,
+    prefix::RANGES_PER_NODE_MAX,
     v1::{Node, NodeInfo, NodeSpec, NodeStatus, ObjectMeta, RuntimeCapabilities},
 };
 use tokio::sync::watch;
@@ -102,9 +103,9 @@ impl<'a> Registration<'a> {
     }
 
     fn status(&self, node: &Node, identity: AgentIdentity, claim: u64) -> NodeStatus {
-        let range = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.first()?.parse().ok());
+        let ranges = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
         self.addresses.send_if_modified(|addresses| {
-            addresses.range = range;
+            addresses.ranges = ranges.clone().filter_map(|text| text.parse().ok()).collect();
             false
         });
         let previous = node.status.clone().unwrap_or_default();
@@ -125,9 +126,10 @@ impl<'a> Registration<'a> {
             pod_cidrs: if pod_addresses.is_empty() {
                 previous.pod_cidrs
             } else {
-                range.iter().map(ToString::to_string).collect()
+                ranges.cloned().collect()
             },
             pod_addresses,
+            pod_ranges_max: RANGES_PER_NODE_MAX as u32,
             ..previous
         }
     }

@@ -20,6 +20,8 @@ use crate::agent::status::timestamp;
 
 /// The provider name that simulated nodes report.
 const PROVIDER: &str = "simulated";
+/// The annotation of a pod that succeeds as soon as it is running.
+const EXITS: &str = "boss.dev/simulated-exit";
 /// The PID reported for every container.
 pub(super) const PID: u32 = 100_000;
 /// The ID reported for every image, with the length of a real one.
@@ -72,10 +74,12 @@ fn desired_phase(pod: &Pod) -> PodPhase {
     let owners = pod.metadata.iter().flat_map(|metadata| &metadata.owner_references);
     let is_job_pod =
         owners.into_iter().any(|owner| owner.controller && owner.kind == Kind::Job.as_str());
+    let has_exited = PodPhase::of(pod) == PodPhase::Running
+        && pod.metadata.iter().any(|metadata| metadata.annotations.contains_key(EXITS));
     match pod.spec.as_ref().map(RunState::of) {
         Some(Ok(RunState::Stopped) | Err(_)) => PodPhase::Pending,
         // Nothing else would terminate the pod, so its Job would never complete.
-        Some(Ok(RunState::Running)) | None if is_job_pod => PodPhase::Succeeded,
+        Some(Ok(RunState::Running)) | None if is_job_pod || has_exited => PodPhase::Succeeded,
         Some(Ok(RunState::Running | RunState::Suspended | RunState::Hibernated)) | None => {
             PodPhase::Running
         }

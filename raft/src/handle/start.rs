@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::{
     clock::Clock,
+    stage_cpu::StageCpu,
     tasks::{OnExit, Tasks},
 };
 use openraft::{Raft, SnapshotPolicy};
@@ -101,7 +102,7 @@ async fn start_in_task_group(
             spare_bytes: config.limits.disk_reserve_bytes,
             ..StoreLimits::default()
         },
-        exporter: config.exporter.clone(),
+        exporters: config.exporters.clone(),
         store_kind: config.store,
     };
     let StartedState { machine, published, replacement_reason } =
@@ -316,7 +317,8 @@ fn spawn_tasks(inner: &Inner, clock: Arc<dyn Clock>, config: &Config) {
     let stopping = inner.stopping.clone();
     let start_revision = watched.view().revision();
     inner.tasks.spawn("watch-fanout", OnExit::Log, async move {
-        stopping.run_until_cancelled(fanout.run(&watched, start_revision)).await;
+        let work = Box::pin(fanout.run(&watched, start_revision));
+        stopping.run_until_cancelled(StageCpu::new("watch-fanout").measure_future(work)).await;
         fanout.close();
     });
 

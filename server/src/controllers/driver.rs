@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use boss_base::{backoff::Backoff, clock::Clock};
+use boss_base::{backoff::Backoff, clock::Clock, stage_cpu::StageCpu};
 use boss_raft::{Leadership, ProposeError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -68,9 +68,10 @@ pub(crate) async fn run<C: Controller>(
         while let Ok(term) = next_term(&mut leadership).await {
             tracing::debug!(controller = C::NAME, term, "started");
             let mut controller = build(term);
+            let work = Box::pin(reconcile_loop(&mut controller, &*clock));
             tokio::select! {
                 () = leadership_lost(&mut leadership, term) => {}
-                () = reconcile_loop(&mut controller, &*clock) => {}
+                () = StageCpu::new(C::NAME).measure_future(work) => {}
             }
             tracing::debug!(controller = C::NAME, term, "stopped");
         }

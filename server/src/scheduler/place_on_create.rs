@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use boss_base::stage_cpu::StageCpu;
 use boss_proto::{
     key::Key,
     raft::v1::{Operation, operation::Action},
@@ -33,6 +34,8 @@ struct ActiveScheduler {
     state: SchedulerState,
     /// Builds the bind operation for a placement.
     bind: Bind,
+    /// Placements share the lock with the scheduling loop, so both are one serial stage.
+    cpu: StageCpu,
 }
 
 type Bind = Box<dyn Fn(&Record, &Placement) -> Operation + Send>;
@@ -45,7 +48,8 @@ impl PlaceOnCreate {
         state: SchedulerState,
         bind: impl Fn(&Record, &Placement) -> Operation + Send + 'static,
     ) {
-        *lock(&self.0.active) = Some(ActiveScheduler { state, bind: Box::new(bind) });
+        *lock(&self.0.active) =
+            Some(ActiveScheduler { state, bind: Box::new(bind), cpu: StageCpu::new("scheduler") });
     }
 
     /// Removes the state, because the loop has stopped or must rebuild it.
@@ -100,7 +104,7 @@ impl PlaceOnCreate {
         pod: &Arc<Record>,
     ) -> Option<AssumedPlacement> {
         let mut span = schedule_span(TraceContext::current(), pod);
-        let placement = active.state.place_new(pod)?;
+        let placement = active.cpu.measure(|| active.state.place_new(pod))?;
         span.set("k8s.node.name", &placement.node);
         let binding = Box::new((active.bind)(pod, &placement));
         Some(AssumedPlacement {

@@ -138,6 +138,7 @@ async fn measure_incremental_cost(
 ) -> Result<IncrementalCost, String> {
     let mut pods = PodWatch::watch(client).await?;
     let template = deployment("one", 1).spec.unwrap_or_default().template.unwrap_or_default();
+    wait_for_idle(cluster).await;
     let before = cpu(cluster);
     let mut times = Vec::new();
     for number in 0..SEQUENTIAL_PODS {
@@ -157,6 +158,7 @@ async fn measure_incremental_cost(
     let mut current = create(client, deployment(&growing, 10)).await?;
     let is_replica = |pod: &Pod| name(pod).starts_with(&growing);
     pods.wait_for(10, |_, pod| phase(pod) == "Running" && is_replica(pod)).await?;
+    wait_for_idle(cluster).await;
     let before = cpu(cluster);
     let mut replicas = Vec::new();
     for number in 0..SEQUENTIAL_PODS {
@@ -251,6 +253,20 @@ fn is_bound(pod: &Pod) -> bool {
 
 fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().map_or("", |status| &status.phase)
+}
+
+/// Waits until the servers have finished the snapshots and paced plans that follow a burst, which
+/// would count toward the next measurement. Servers with many nodes are never that idle.
+pub(super) async fn wait_for_idle(cluster: &Cluster) {
+    const WINDOW: Duration = Duration::from_secs(2);
+    const WINDOWS_MAX: usize = 30;
+    for _ in 0..WINDOWS_MAX {
+        let before = cpu(cluster);
+        tokio::time::sleep(WINDOW).await;
+        if cpu(cluster).saturating_sub(before) < WINDOW / 5 {
+            return;
+        }
+    }
 }
 
 /// The servers' total CPU time so far.
