@@ -108,12 +108,6 @@ pub fn descendants() -> Vec<Process> {
     descendants
 }
 
-/// Whether this process has no other child than `child`.
-#[must_use]
-pub fn is_only_child(child: Pid) -> bool {
-    children(own_pid()) == [Process::child(child).pid]
-}
-
 /// Reaps adopted children that have exited. Skips `spawned_child`, whose status belongs to the code that
 /// spawned it.
 pub fn reap_orphans(spawned_child: Option<Pid>) {

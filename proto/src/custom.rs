@@ -9,8 +9,6 @@ pub use self::definition::{
 };
 use crate::{kind, v1::CustomObject};
 
-/// The API version of CustomResourceDefinitions.
-pub const CRD_API_VERSION: &str = "apiextensions.k8s.io/v1";
 /// The kind of CustomResourceDefinitions in manifests.
 pub const CRD_KIND: &str = "CustomResourceDefinition";
 

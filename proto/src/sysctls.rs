@@ -52,10 +52,3 @@ pub fn safe(name: &str) -> Option<&'static str> {
 pub fn is_network_sysctl(name: &str) -> bool {
     name.starts_with("net.")
 }
-
-/// The former name of [`is_network_sysctl`].
-#[deprecated(since = "0.4.0", note = "renamed to `is_network_sysctl`")]
-#[must_use]
-pub fn is_of_network(name: &str) -> bool {
-    is_network_sysctl(name)
-}

@@ -46,12 +46,6 @@ impl Schema {
         normalize::prune(&self.root, object)
     }
 
-    /// Whether any field has a default.
-    #[must_use]
-    pub fn has_defaults(&self) -> bool {
-        self.root.contains_defaults
-    }
-
     /// Sets missing fields to their defaults, and returns whether the object changed.
     pub fn apply_defaults(&self, object: &mut Value) -> bool {
         normalize::apply_defaults(&self.root, object)

@@ -118,12 +118,6 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Whether this is only a warning that the object was skipped.
-    #[must_use]
-    pub fn is_left_out(&self) -> bool {
-        matches!(self, Problem::LeftOut(_))
-    }
-
     /// The path of the field that caused the problem, if there is one.
     #[must_use]
     pub fn field(&self) -> Option<&str> {

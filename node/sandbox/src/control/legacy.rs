@@ -68,8 +68,6 @@ pub struct Session {
     pub after: Option<u64>,
 }
 
-/// The reason in [`Report::Ran`] for a session that does not exist.
-pub const SESSION_NOT_FOUND: &str = "SessionNotFound";
 impl Request {
     /// Returns the request that runs this program, in the oldest form that can express it.
     #[must_use]
