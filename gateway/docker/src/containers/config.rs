@@ -222,29 +222,4 @@ fn probe(check: &Healthcheck, shell: &[String]) -> Result<Option<v1::Probe>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_new_entrypoint_discards_the_command_of_the_image() {
-        let image = json!({ "Entrypoint": ["entry"], "Cmd": ["default"] });
-        for (mut config, expected) in [
-            (json!({}), "entry default"),
-            (json!({ "Cmd": "own" }), "entry own"),
-            (json!({ "Entrypoint": ["other"] }), "other"),
-            (json!({ "Entrypoint": [] }), "default"),
-            (json!({ "Entrypoint": [""], "Cmd": ["own"] }), "own"),
-        ] {
-            normalize(&mut config).unwrap();
-            merge(&mut config, &image);
-            assert_eq!(command(&config).join(" "), expected);
-        }
-    }
-
-    #[test]
-    fn an_unknown_host_option_is_refused_only_if_it_is_set() {
-        normalize(&mut json!({ "HostConfig": { "Future": 0, "MemorySwappiness": -1 } })).unwrap();
-        let error = normalize(&mut json!({ "HostConfig": { "Future": 1 } })).unwrap_err();
-        assert!(error.message.contains("HostConfig.Future"), "{error}");
-    }
-}
+mod tests;
