@@ -23,9 +23,15 @@ def bossctl(line, *args, stdin=""):
 
 def apply_example(guide, namespace):
     """Applies the guide's manifest in a new namespace, with an image that needs no registry."""
-    manifest = re.search(r"```yaml\n(.*?)```", (GUIDES / guide).read_text(), re.DOTALL)[1]
+    manifest = re.findall(r"```yaml\n(.*?)```", (GUIDES / guide).read_text(), re.DOTALL)[0]
     bossctl("create namespace", namespace)
     bossctl("apply -f - -n", namespace, stdin=manifest.replace("busybox:1.37", IMAGE))
+
+
+def run_example(guide: str, heading: str, options: str = "") -> str:
+    """Runs the bossctl commands of the first block below the heading, and returns their output."""
+    block = (GUIDES / guide).read_text().split(f"## {heading}\n")[1].split("```sh\n")[1].split("```")[0]
+    return "".join(bossctl(f"{options} {line.removeprefix('bossctl ')}") for line in block.splitlines())
 
 
 def wait_until(condition):

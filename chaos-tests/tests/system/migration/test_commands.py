@@ -10,7 +10,7 @@ import unittest
 from pathlib import Path
 
 import httpx
-from support import BOSSCTL, IMAGE, apply_example, bossctl, run, wait_until
+from support import BOSSCTL, IMAGE, apply_example, bossctl, run, run_example, wait_until
 
 
 class Commands(unittest.TestCase):
@@ -51,6 +51,15 @@ class Commands(unittest.TestCase):
         with httpx.Client(transport=httpx.HTTPTransport(uds=str(state / "boxrun.sock")), timeout=60) as client:
             responses = [client.post("http://localhost/v1/boxes", json={"image": IMAGE}) for _ in range(3)]
         self.assertEqual([response.json().get("code") for response in responses], [None, None, "RESOURCE_EXCEEDED"])
+
+    def test_a_starting_pod_reserves_pull_bandwidth(self):
+        self.addCleanup(bossctl, "delete pod first second")
+        for name in ("first", "second"):
+            spec = {"containers": [{"image": f"localhost/{name}", "imagePullPolicy": "Never"}]}
+            pod = {"apiVersion": "boss.dev/v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+            bossctl("create -f -", stdin=json.dumps(pod))
+        # Two unknown images of 100 MiB each.
+        self.assertIn(" 20000.0 ms", run_example("original-boss.md", "Reserve pull bandwidth"))
 
     def test_isolate_user_maps_root_to_an_unprivileged_user(self):
         def host_uid(options):

@@ -10,7 +10,7 @@ import fastpath_v2 as api
 import grpc
 import httpx
 from fastpath_v2 import assert_rejected
-from support import IMAGE, apply_example, bossctl, wait_until
+from support import IMAGE, apply_example, bossctl, run_example, wait_until
 
 NAMESPACE = "fast-sandbox"
 
@@ -51,6 +51,14 @@ class FastPathV2(unittest.TestCase):
         self.assertEqual((pool.runtime, pool.cpu, pool.memory), ("container", "1", "256Mi"))
         self.assertEqual([(item.name, item.port, item.health_kind) for item in pool.components], [("files", 8080, "TCP")])
         self.assertEqual([item.name for item in api.list_pools(namespace=NAMESPACE).items], ["tools"])
+
+    def test_a_warm_pod_runs_any_command(self):
+        bossctl(f"-n {NAMESPACE} wait pool/tools --for condition=Ready")
+        self.assertEqual(run_example("fast-sandbox.md", "Replace agent pools", f"-n {NAMESPACE}"), "hello\n")
+
+    def test_a_log_is_followed_by_the_name_of_its_sandbox(self):
+        create("job", command=["sh", "-c", "echo first; sleep 1; echo last"])
+        self.assertEqual(run_example("fast-sandbox.md", "Read logs", f"-n {NAMESPACE}"), "first\nlast\n")
 
     def test_concurrent_retries_create_one_sandbox(self):
         for name, pool in (("cold", "default-pool"), ("claimed", "tools")):
