@@ -175,6 +175,8 @@ pub mod server {
         Gauge CONTROLLER_WAITING: Count = "boss_server_controller_waiting", by "controller";
         /// Age of the oldest item in a controller's work queue.
         Gauge CONTROLLER_LAG_SECONDS: Seconds = "boss_server_controller_lag_seconds", by "controller";
+        /// CPU time used so far by a serial stage: apply, log, watch-fanout or a controller.
+        Gauge STAGE_CPU_SECONDS: Seconds = "boss_server_stage_cpu_seconds", by "stage";
         /// Requests in the scheduler's queue, on the leader.
         Gauge POD_QUEUE_WAITING: Count = "boss_server_pod_queue_waiting", by "namespace";
         /// Time from entering the scheduler's queue to admission.
@@ -205,6 +207,8 @@ pub mod server {
         Counter AUDIT_RECORDS: Count = "boss_server_audit_records_total";
         /// Audit records dropped because the disk was full or slow.
         Counter AUDIT_DROPPED: Count = "boss_server_audit_dropped_total";
+        /// Life cycle events that this server could not write. It fetches them from another server.
+        Counter LIFECYCLE_DROPPED: Count = "boss_server_lifecycle_events_dropped_total";
         /// 1 while the audit log cannot be written.
         Gauge AUDIT_FAILING: Count = "boss_server_audit_failing";
         /// Resident memory of the process.
@@ -233,6 +237,10 @@ pub mod node {
         Counter IMAGE_CONTENT_BYTES: Bytes = "boss_node_image_content_bytes_total", by "source";
         /// Duration of each successful phase of a container's start: volumes, image, network, create and start.
         Histogram START_PHASE_SECONDS: Seconds = "boss_node_start_phase_seconds", by "class", "phase";
+        /// Containers that the agent has started again, as counted by their `restartCount`.
+        Counter CONTAINER_RESTARTS: Count = "boss_node_container_restarts_total";
+        /// Failed operations of a provider: create, start, stop, suspend, resume, snapshot, hibernate, resize or remove.
+        Counter PROVIDER_ERRORS: Count = "boss_node_provider_errors_total", by "provider", "operation";
         /// Running containers of all classes, as of the latest usage sample.
         Gauge SANDBOXES: Count = "boss_node_sandboxes";
         /// Time to sample the usage of the node and its pods.

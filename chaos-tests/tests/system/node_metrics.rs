@@ -67,6 +67,24 @@ async fn check_usage() {
 
     Box::pin(check_export(&cluster)).await;
     Box::pin(check_history(&cluster, pod.metadata.unwrap_or_default().uid)).await;
+    check_failure_counters(&cluster).await;
+}
+
+async fn check_failure_counters(cluster: &Cluster) {
+    let counters = async || {
+        let text = scrape(TOKEN).await;
+        let starts = r#"provider="container",operation="start""#;
+        let restarts =
+            text.lines().find_map(|line| line.strip_prefix("boss_node_container_restarts_total "));
+        let restarts = restarts.and_then(|count| count.parse::<u32>().ok());
+        (restarts, value(&text, "boss_node_provider_errors_total", starts))
+    };
+    assert_eq!(counters().await, (Some(0), Some(0.0)));
+    let bossctl = Bossctl::of(cluster);
+    bossctl.succeed(&["stop", "--time", "0", "web"]).await;
+    bossctl.succeed(&["start", "web"]).await;
+    bossctl.run(&["run", "--pull", "never", "localhost/shell", "/missing"]).await;
+    assert_eq!(counters().await, (Some(1), Some(1.0)));
 }
 
 async fn check_export(cluster: &Cluster) {

@@ -20,7 +20,7 @@ use boss_proto::quantity::Amounts;
 
 pub(crate) use self::{
     recorder::UsageRecorder,
-    starts::{PhaseTimer, count_image_request},
+    starts::{PhaseTimer, count_image_request, count_restart},
 };
 use super::{Startup, sandbox_index::SandboxIndex};
 use crate::network::Networks;

@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use boss_base::{clock::Clock, failpoints};
+use boss_base::{clock::Clock, failpoints, metric_definitions::node::PROVIDER_ERRORS};
 use boss_proto::{intent::Reason, resize::Size, v1};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
@@ -37,7 +37,7 @@ use boss_sandbox::{
     launcher::{LaunchError, Launcher},
     spec::SANDBOX_ID_VARIABLE,
 };
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 
 pub(crate) use self::hibernation::{container_root, is_imported, move_if_present};
 pub(super) use self::sweep::kill_until_absent;
@@ -142,6 +142,20 @@ impl Monitored {
             }
             Some(_) | None => Ok(dir),
         }
+    }
+
+    /// Counts a failure of `work`. A success exports the series as 0, so that `rate` sees the first failure.
+    fn count_errors<'a, T: 'a>(
+        &'a self,
+        operation: &'static str,
+        work: impl Future<Output = Result<T, Error>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, Error>> {
+        Box::pin(work.inspect(move |result| {
+            let has_failed = matches!(result, Err(Error::Sandbox { .. } | Error::Broken(_)));
+            let provider = self.provider.name().to_owned();
+            metrics::counter!(PROVIDER_ERRORS, "provider" => provider, "operation" => operation)
+                .increment(u64::from(has_failed));
+        }))
     }
 
     fn read_plan(&self, id: &SandboxId) -> Result<Option<Plan>, Error> {
@@ -349,7 +363,7 @@ impl Runtime for Monitored {
         spec: &'a Spec,
         resources: &'a Resources,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.prepare_sandbox(spec, resources))
+        self.count_errors("create", self.prepare_sandbox(spec, resources))
     }
 
     fn start<'a>(
@@ -357,7 +371,7 @@ impl Runtime for Monitored {
         id: &'a SandboxId,
         values: &'a Values,
     ) -> BoxFuture<'a, Result<Running, Error>> {
-        Box::pin(async move {
+        self.count_errors("start", async move {
             match self.sandbox_status(id).await? {
                 Status::Prepared => self.start_new(id, values).await,
                 Status::Running(running) => Ok(running),
@@ -381,7 +395,7 @@ impl Runtime for Monitored {
     }
 
     fn stop<'a>(&'a self, id: &'a SandboxId, grace: Duration) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.stop_sandbox(id, grace))
+        self.count_errors("stop", self.stop_sandbox(id, grace))
     }
 
     fn set_suspended<'a>(
@@ -390,9 +404,9 @@ impl Runtime for Monitored {
         is_suspended: bool,
     ) -> BoxFuture<'a, Result<(), Error>> {
         if is_suspended {
-            Box::pin(self.suspend_sandbox(id))
+            self.count_errors("suspend", self.suspend_sandbox(id))
         } else {
-            Box::pin(self.resume_sandbox(id))
+            self.count_errors("resume", self.resume_sandbox(id))
         }
     }
 
@@ -401,7 +415,7 @@ impl Runtime for Monitored {
         id: &'a SandboxId,
         capture_target: &'a mut Capture,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.capture_sandbox(id, capture_target, Contents::Default))
+        self.count_errors("snapshot", self.capture_sandbox(id, capture_target, Contents::Default))
     }
 
     fn capture_with_memory<'a>(
@@ -409,15 +423,18 @@ impl Runtime for Monitored {
         id: &'a SandboxId,
         capture_target: &'a mut Capture,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.capture_sandbox(id, capture_target, Contents::WithMemory))
+        self.count_errors(
+            "snapshot",
+            self.capture_sandbox(id, capture_target, Contents::WithMemory),
+        )
     }
 
     fn hibernate<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.hibernate_sandbox(id))
+        self.count_errors("hibernate", self.hibernate_sandbox(id))
     }
 
     fn hibernate_pod<'a>(&'a self, ids: &'a [SandboxId]) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.hibernate_sandboxes(ids))
+        self.count_errors("hibernate", self.hibernate_sandboxes(ids))
     }
 
     fn restore_pod<'a>(
@@ -428,7 +445,7 @@ impl Runtime for Monitored {
     }
 
     fn resize<'a>(&'a self, id: &'a SandboxId, size: Size) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.resize_sandbox(id, size))
+        self.count_errors("resize", self.resize_sandbox(id, size))
     }
 
     fn pause<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Paused, Error>> {
@@ -464,7 +481,7 @@ impl Runtime for Monitored {
     }
 
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.remove_sandbox(id))
+        self.count_errors("remove", self.remove_sandbox(id))
     }
 
     fn status<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Status, Error>> {

@@ -124,7 +124,7 @@ impl Engine {
                     super::handover::take_commands(&sandbox, desired);
                 }
                 if !pod.is_restored_together() {
-                    self.sandbox_tasks.start(pod, index);
+                    self.sandbox_tasks.start(pod, index, self.desired.get(uid));
                 }
             }
             Effect::ArmBackoff => self.sandbox_tasks.wait_for_backoff(pod, index),
@@ -371,6 +371,8 @@ impl Engine {
         if pod.hibernation.has_checkpoint() {
             // A wake is not a restart.
             container.runs = container.runs.saturating_sub(1).max(1);
+        } else if container.runs > 1 {
+            crate::agent::metrics::count_restart();
         }
         self.plan(uid, index);
     }

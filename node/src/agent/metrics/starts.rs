@@ -1,6 +1,9 @@
-//! Records the duration of start phases, and image cache hits. Without a listener, these do nothing.
+//! Records the duration of start phases, restarts, and image cache hits. Without a listener, these
+//! do nothing.
 
-use boss_base::metric_definitions::node::{IMAGE_REQUESTS, START_PHASE_SECONDS};
+use boss_base::metric_definitions::node::{
+    CONTAINER_RESTARTS, IMAGE_REQUESTS, START_PHASE_SECONDS,
+};
 use boss_proto::intent::SandboxClass;
 use tokio::time::Instant;
 
@@ -31,8 +34,14 @@ pub(crate) fn count_image_request(fetched: Option<bool>) {
     metrics::counter!(IMAGE_REQUESTS, "result" => result(fetched)).increment(1);
 }
 
-/// Exports every result as 0, because `rate` misses the first increment of a new series.
+/// Counts a restart of a container.
+pub(crate) fn count_restart() {
+    metrics::counter!(CONTAINER_RESTARTS).increment(1);
+}
+
+/// Exports the counters as 0, because `rate` misses the first increment of a new series.
 pub(super) fn register() {
+    metrics::counter!(CONTAINER_RESTARTS).increment(0);
     for fetched in [Some(false), Some(true), None] {
         metrics::counter!(IMAGE_REQUESTS, "result" => result(fetched)).increment(0);
     }
