@@ -147,7 +147,7 @@ async fn compare_e2b(cluster: &Cluster, serve: &Serve, runs: usize) -> Result<St
     ))
 }
 
-/// Times the steps of `e2b.py` with the docker CLI. E2B's SDK runs each command in a login shell.
+/// Times the steps of `e2b_cycle.py` with the docker CLI. E2B's SDK runs each command in a login shell.
 async fn measure_docker_cycles(docker: &Docker, concurrency: usize) -> std::io::Result<Duration> {
     let cycle = async |index| {
         let name = &format!("cycle-{index}");
@@ -175,7 +175,7 @@ pub(super) async fn measure_e2b_cycles(
     sizes: &[&str],
 ) -> Result<Vec<(Duration, Duration)>, BoxError> {
     let python = Bossctl::of(cluster).with_program(Clients::path("python"), serve.e2b_variables());
-    let mut args = vec!["-c", include_str!("e2b.py")];
+    let mut args = vec!["-c", include_str!("e2b_cycle.py")];
     args.extend(sizes);
     let mut times = Vec::new();
     for line in python.succeed(&args).await.lines() {

@@ -10,6 +10,7 @@ import sys
 import time
 import unittest
 from pathlib import Path
+from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import websocket
@@ -48,7 +49,7 @@ def wait_until(description, probe):
 def request(origin, method, path, body=None, headers=None):
     url = urlsplit(origin)
     secure = url.scheme == "https"
-    connect = http.client.HTTPSConnection if secure else http.client.HTTPConnection
+    connect: Any = http.client.HTTPSConnection if secure else http.client.HTTPConnection
     connection = connect(url.netloc, timeout=TIMEOUT_SECONDS, **({"context": TLS} if secure else {}))
     connection.request(method, path, body, headers or {})
     response = connection.getresponse()
@@ -241,6 +242,9 @@ class Access(unittest.TestCase):
 
 
 class Actions(unittest.TestCase):
+    admin: Browser
+    pod: Any
+
     @classmethod
     def setUpClass(cls):
         cls.admin = Browser(token=SETTINGS["admin"])
@@ -292,6 +296,7 @@ class Actions(unittest.TestCase):
 
     def test_bad_input_names_the_field_and_writes_nothing(self):
         good = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: good}\n"
+        params: Any
         for method, params, expected in [
             ("apply", {"text": f"{good}---\napiVersion: v1\nkind: Pot\n"}, "Pot"),
             ("apply", {"text": f"{good}---\n{good}data: {{a: b}}\n"}, "twice"),

@@ -173,7 +173,7 @@ class Walk:
         """Tests each value in the first base where it is valid. Returns the objects that Boss honours."""
         key = owner, str(path[-1])
         is_first = not self.verdicts.outcomes[key]
-        accepted = []
+        accepted: list[Json] = []
         starts = []
         for value in values:
             base = next((base for base in bases if self.is_valid(base, path, value, key in self.tested)), None)

@@ -9,6 +9,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from typing import Any
 
 BUILDX = Path(sys.argv.pop(1))
 TOOLS = BUILDX.parents[1]
@@ -84,6 +85,7 @@ class Clients(Case):
         cli = f"{TOOLS}/clients/bin/node {TOOLS}/harnesses/devcontainers/node_modules/.bin/devcontainer"
         service = {"build": ".", "command": "sleep 600", "stop_grace_period": "0s"}
         compose = {"dockerComposeFile": "compose.yaml", "service": "app", "workspaceFolder": "/"}
+        config: Any
         for name, variable, config in [("a", "", {"build": {"dockerfile": "Dockerfile"}}), ("b", "DOCKER_BUILDKIT=1", compose)]:
             files = {
                 "devcontainer.json": json.dumps(config | {"features": {"./greeter": {"word": name}}}),

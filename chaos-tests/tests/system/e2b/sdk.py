@@ -15,6 +15,7 @@ import time
 import unittest
 import urllib.error
 import urllib.request
+from typing import Any
 
 import e2b
 from e2b_code_interpreter import Sandbox
@@ -76,6 +77,8 @@ class SlowReader(Case):
 
 
 class Inside(Case):
+    box: Sandbox
+
     @classmethod
     def setUpClass(cls):
         cls.box = Sandbox.create(envs={"GIVEN": "$(kept)"})
@@ -200,7 +203,7 @@ class Inside(Case):
         watcher = self.box.files.watch_dir("watched", recursive=True)
 
         async def watch():
-            box, events = await e2b.AsyncSandbox.connect(self.box.sandbox_id), asyncio.Queue()
+            box, events = await e2b.AsyncSandbox.connect(self.box.sandbox_id), asyncio.Queue[Any]()
             handle = await box.files.watch_dir("watched/deep", on_event=events.put_nowait)
             await box.commands.run("mkdir watched/deep/new")
             event = await asyncio.wait_for(events.get(), 30)
@@ -402,6 +405,7 @@ class Lifetime(Case):
 
     def test_create_is_idempotent_and_a_rejected_request_creates_nothing(self):
         self.assertEqual(self.create(idempotency_key="k" * 20).sandbox_id, self.create(idempotency_key="k" * 20).sandbox_id)
+        options: Any
         for options, expected in [
             ({"template": "localhost:1/missing"}, "localhost:1/missing"),
             ({"network": {"deny_out": ["a.example"]}}, "denyOut"),

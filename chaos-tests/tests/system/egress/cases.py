@@ -90,13 +90,13 @@ class Container(Case):
 
 
 class Gvisor(Container):
-    def create(self, **options):
-        return super().create(runtime="gvisor", **options)
+    def create(self, image=SHELL, **options):
+        return super().create(image, runtime="gvisor", **options)
 
 
 class Microvm(Container):
-    def create(self, **options):
-        return super().create(sandbox_class="microvm", **options)
+    def create(self, image=SHELL, **options):
+        return super().create(image, sandbox_class="microvm", **options)
 
 
 class Rules(Case):
@@ -116,6 +116,7 @@ class Rules(Case):
     def test_the_log_can_be_followed_and_outlives_the_program(self):
         bossctl("run", "-d", "--name", "build", "--egress", "a.test", SHELL, "sh", "-c", "until [ -e /go ]; do sleep 0.1; done; busybox nc b.test 7")
         with subprocess.Popen([BOSSCTL, "egress", "build", "-f"], stdout=subprocess.PIPE, text=True) as follower:
+            assert follower.stdout
             self.assertIn("VERDICT", follower.stdout.readline())
             # The pod may exit before the command has reported its own exit.
             subprocess.run([BOSSCTL, "exec", "build", "--", "sh", "-c", ": >/go"], check=False)

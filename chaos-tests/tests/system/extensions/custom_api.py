@@ -7,6 +7,7 @@ import json
 import os
 import unittest
 from pathlib import Path
+from typing import Any
 
 from gadgets import GadgetCase, gadget_definition, wait_until_served
 from support import (
@@ -88,6 +89,7 @@ class Api(GadgetCase):
         self.check("POST", f"{self.gadgets}?fieldValidation=Strict", self.gadget("b", typo=1))
         self.check("POST", f"{self.gadgets}?dryRun=All", self.gadget("b"))
         self.check("GET", f"{self.gadgets}/b")
+        spec: Any
         for spec in ({"size": 11}, {"size": -1}, {"color": "green"}, {"serial": 1}, {"tags": ["a", "a"]}, {"ports": [{}]}):
             self.check("POST", self.gadgets, self.gadget("b", **spec))
         for body in (self.gadget("B"), self.gadget("b", "v2"), self.gadget("b", metadata={"namespace": "other"})):
@@ -179,7 +181,7 @@ class Api(GadgetCase):
 
     def test_invalid_definitions_are_rejected(self) -> None:
         root = "versions/0/schema/openAPIV3Schema"
-        costly = {"type": "array", "items": {"type": "string"}}
+        costly: dict[str, Any] = {"type": "array", "items": {"type": "string"}}
         costly["x-kubernetes-validations"] = [{"rule": "self.all(a, self.all(b, self.all(c, a + b != c)))"}]
         changes = {
             f"{root}/properties/valid": {"type": "string"},

@@ -4,6 +4,7 @@ import json
 import tempfile
 import unittest
 from pathlib import Path
+from typing import Any
 
 from gadgets import GadgetCase, gadget_definition, schemaless
 from support import DEFINITIONS, Json, call, endpoint, named, send, until
@@ -107,6 +108,7 @@ class Cluster(GadgetCase):
         self.assertIn("The number of parts.", self.cli("kubectl", f"explain gadgets.spec.size --api-version {self.group}/v1"))
         self.assertIn(f"test.{self.namespace}.v1.Gadget", call("GET", "/openapi/v2")["definitions"])
         self.assertIn("spec.typo", self.cli("kubectl", f"apply -f {self.file(self.gadget(typo=1))}", fails=True))
+        spec: Any
         for options, spec in [("", {"size": 1}), ("", {"size": 2, "tags": ["a"]}), ("--server-side", {"size": 3})]:
             self.cli("kubectl", f"apply {options} -f {self.file(self.gadget(**spec))}")
             self.assertEqual(call("GET", self.a)["spec"], spec | {"color": "red"})

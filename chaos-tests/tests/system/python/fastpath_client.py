@@ -123,8 +123,8 @@ def updates():
     for change in ({"failure_policy": 1}, {"recovery_timeout_seconds": 5}, {"labels": [{"key": "team", "value": "a"}]}):
         response = update(sandbox_name="claimed", **change)
         assert response.success and response.sandbox == before, response
-    for name, change in (("missing", {"failure_policy": 0}), ("claimed", {"reset_revision": "now"})):
-        response = update(sandbox_name=name, **change)
+    for name, invalid in (("missing", {"failure_policy": 0}), ("claimed", {"reset_revision": "now"})):
+        response = update(sandbox_name=name, **invalid)
         assert not response.success and response.message, response
 
     revision = "2030-01-01T00:00:00.000000002Z"

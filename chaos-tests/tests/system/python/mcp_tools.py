@@ -46,6 +46,7 @@ async def session(client):
     script = "echo asking; read answer; echo $answer; exit 4"
     pipe = asyncio.subprocess.PIPE
     other = await asyncio.create_subprocess_exec(bossctl, "exec", "-i", box, "--", "sh", "-c", script, stdin=pipe, stdout=pipe)
+    assert other.stdout
     await other.stdout.readline()
     (id,) = (item["id"] for item in json.loads(await call("list_processes", sandbox=box)) if script in item["command"])
     assert "still running; continue with offset 7" in await call("wait_process", sandbox=box, id=id, timeout_seconds=1)

@@ -74,7 +74,7 @@ class Trace:
     """The spans below one span of the caller."""
 
     def __init__(self):
-        headers = {}
+        headers: dict[str, str] = {}
         propagate.inject(headers)
         self.traceparent = headers["traceparent"]
         self.id, self.root = map(bytes.fromhex, self.traceparent.split("-")[1:3])
@@ -120,6 +120,7 @@ def bossctl(*args, traceparent=""):
 def main_context(name):
     """The TRACEPARENT of a pod that runs MAIN."""
     with subprocess.Popen([os.environ["BOSSCTL"], "logs", "-f", name], stdout=subprocess.PIPE, text=True) as logs:
+        assert logs.stdout
         line = logs.stdout.readline()
         logs.kill()
     assert line.endswith("\n")

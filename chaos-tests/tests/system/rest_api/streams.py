@@ -7,6 +7,7 @@ import json
 import ssl
 import struct
 import sys
+from typing import Any
 
 import websocket
 from kubernetes import client, config
@@ -57,7 +58,7 @@ def rejection_status(path, protocol=V5, **options):
 
 def read_until_close(socket):
     """Returns the messages, and the server's close code."""
-    messages = []
+    messages: list[Any] = []
     while True:
         opcode, data = socket.recv_data()
         if opcode == websocket.ABNF.OPCODE_CLOSE:
