@@ -99,21 +99,24 @@ impl Cluster {
 
     /// Starts a prepared cluster, and waits as [`Cluster::start`] does.
     pub async fn bring_up(mut self) -> Self {
-        for id in self.server_ids() {
-            self.start_server_with(id, if id == 1 { &["--initialize"] } else { &[] });
-        }
-        for id in self.server_ids() {
-            self.wait_for_server(id).await;
-            self.assert_clock_library_loaded(id);
-        }
-        for index in 0..self.nodes.len() {
-            self.start_node(index);
-        }
-        Box::pin(self.wait_for_apply_version()).await;
-        for index in 0..self.nodes.len() {
-            self.wait_for_node(index).await;
-        }
-        self
+        Box::pin(async move {
+            for id in self.server_ids() {
+                self.start_server_with(id, if id == 1 { &["--initialize"] } else { &[] });
+            }
+            for id in self.server_ids() {
+                self.wait_for_server(id).await;
+                self.assert_clock_library_loaded(id);
+            }
+            for index in 0..self.nodes.len() {
+                self.start_node(index);
+            }
+            Box::pin(self.wait_for_apply_version()).await;
+            for index in 0..self.nodes.len() {
+                self.wait_for_node(index).await;
+            }
+            self
+        })
+        .await
     }
 
     /// Creates the certificates, configuration and ports of a cluster without starting it.

@@ -47,7 +47,7 @@ impl Fixture {
         command.args(["-c", include_str!("credentials/servers.py")]).current_dir(cluster.dir());
         command.args([Host::client(0), Host::node(0)].map(|host| host.address().to_string()));
         let servers = Process::spawn(&mut command).expect("this machine has Python");
-        let cluster = Box::pin(cluster.bring_up()).await;
+        let cluster = cluster.bring_up().await;
         let fixture = Self { _servers: servers, bossctl: Bossctl::of(&cluster), cluster };
         let archive = binaries::find_tool(archive).display().to_string();
         fixture

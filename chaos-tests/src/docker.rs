@@ -55,7 +55,7 @@ impl Docker {
         let mut cluster = Cluster::prepare(spec);
         shell_image::preload(cluster.layout()).expect("the run's directory is writable");
         cluster.isolate_machines(spec.placement).await;
-        let cluster = Box::pin(cluster.bring_up()).await;
+        let cluster = cluster.bring_up().await;
         let serve = Serve::start(&cluster, &[]).await;
         let [cli, python] = ["bin/docker", "python/bin/python"]
             .map(|name| client(&cluster, &serve, Self::path(name)));

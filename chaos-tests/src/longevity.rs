@@ -130,7 +130,7 @@ async fn run_rounds(options: &Options, dir: &Path) -> (Outcome, Vec<Event>) {
         ..Spec::default()
     };
     let logs = dir.join("logs");
-    let mut cluster = Box::pin(Cluster::start_for_report(spec, &logs)).await;
+    let mut cluster = Cluster::start_for_report(spec, &logs).await;
     let deadline = Instant::now() + options.duration;
     let mut outcome =
         Outcome { usage: resource_usage::empty_histories(&cluster), ..Outcome::default() };

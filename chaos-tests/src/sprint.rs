@@ -184,7 +184,7 @@ async fn sprint(options: &Options, dir: &Path) -> Outcome {
         ..Spec::default()
     };
     let logs = dir.join("logs");
-    let mut cluster = Box::pin(Cluster::start_for_report(spec, &logs)).await;
+    let mut cluster = Cluster::start_for_report(spec, &logs).await;
     let started = start_time.elapsed();
     let observations = Box::pin(observe(options, &mut cluster, dir)).await;
     let observed = start_time.elapsed();

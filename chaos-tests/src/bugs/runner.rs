@@ -52,7 +52,7 @@ pub fn run_scenario(bug: &KnownBug, with_bug: bool) -> ScenarioResult {
         let mut cluster = Cluster::prepare(spec);
         shell_image::preload(cluster.layout()).expect("this machine has a shell");
         cluster.isolate_machines(spec.placement).await;
-        let mut cluster = Box::pin(cluster.bring_up()).await;
+        let mut cluster = cluster.bring_up().await;
         (bug.scenario)(&mut cluster).await
     };
     timed(|| net::in_new_namespaces(scenario).expect("root may create namespaces"))
@@ -79,7 +79,7 @@ fn run(
 ) -> Vec<CheckResult> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("failed to build the runtime").block_on(async {
-        let mut cluster = Box::pin(Cluster::start(spec)).await;
+        let mut cluster = Cluster::start(spec).await;
         work(&mut cluster).await
     })
 }

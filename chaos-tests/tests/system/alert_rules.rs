@@ -251,7 +251,7 @@ fn with_test_disks(servers: usize, work: impl AsyncFnOnce(&Cluster) + Send) {
         Placement::Isolated(Isolation { disk_bytes: Some(DISK_BYTES), ..Isolation::default() });
     let spec = Spec { servers, nodes: 0, placement, ..Spec::default() };
     let done = net::in_new_namespaces(async || {
-        let cluster = Box::pin(Cluster::start(spec)).await;
+        let cluster = Cluster::start(spec).await;
         Box::pin(work(&cluster)).await;
     });
     done.expect("root can create a network namespace");

@@ -34,8 +34,7 @@ fn with_test_disks(servers: usize, work: impl AsyncFnOnce(&mut Cluster) + Send) 
         Placement::Isolated(Isolation { disk_bytes: Some(DISK_BYTES), ..Isolation::default() });
     let done = net::in_new_namespaces(async || {
         let mut cluster =
-            Box::pin(Cluster::start(Spec { servers, nodes: 0, placement, ..Spec::default() }))
-                .await;
+            Cluster::start(Spec { servers, nodes: 0, placement, ..Spec::default() }).await;
         Box::pin(work(&mut cluster)).await;
     });
     done.expect("root can create a network namespace");

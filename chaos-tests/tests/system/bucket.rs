@@ -24,7 +24,7 @@ const BACK_UP: [&str; 3] = ["cluster", "snapshot", "backup"];
 async fn start_cluster(bucket: &Bucket, spec: Spec, keys: &str) -> Cluster {
     let cluster = Cluster::prepare(spec);
     bucket.configure(&cluster, keys);
-    Box::pin(cluster.bring_up()).await
+    cluster.bring_up().await
 }
 
 async fn start_pod(cluster: &Cluster, id: u64, pod: v1::Pod) -> Sandbox {

@@ -253,7 +253,7 @@ mod long {
         let cluster = Cluster::prepare(Spec { servers: 1, nodes: 1, ..Spec::default() });
         cluster.configure_nodes("[providers.microvm]\naccelerator = 'emulation'\n");
         bossctl::dev::shell_image::preload(cluster.layout()).unwrap();
-        let mut cluster = Box::pin(cluster.bring_up()).await;
+        let mut cluster = cluster.bring_up().await;
         vms::wait_for_provider(&cluster, "microvm", |provider| provider.healthy).await;
         Box::pin(super::run_cases(&mut cluster, "microvm")).await;
     }

@@ -29,7 +29,7 @@ fn in_network_namespace(scenario: impl AsyncFnOnce() + Send + 'static) {
 }
 
 async fn start(servers: usize, image: &str) -> Cluster {
-    let cluster = Box::pin(Cluster::start(Spec { servers, ..Spec::default() })).await;
+    let cluster = Cluster::start(Spec { servers, ..Spec::default() }).await;
     let image = binaries::find_tool(image).display().to_string();
     Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
     cluster

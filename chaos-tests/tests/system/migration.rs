@@ -27,7 +27,7 @@ async fn run() {
     shell_image::preload(cluster.layout()).expect("this machine has a shell");
     let proxy = cluster.enable_proxy("")[0];
     cluster.isolate_machines(placement).await;
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     let serve = Serve::start(&cluster, &[]).await;
     let ca = cluster.dir().join("clients-ca.pem");
     fs::write(&ca, cluster.ca_pem()).expect("the run's directory is writable");

@@ -61,7 +61,7 @@ fn the_proxy_routes_to_any_port_of_a_pod_and_only_with_permission() {
         return;
     }
     let scenario = async || {
-        let fixture = Box::pin(Fixture::start()).await;
+        let fixture = Fixture::start().await;
         let sequential_cases = async {
             Box::pin(fixture.a_request_waits_for_its_pod()).await;
             Box::pin(fixture.unauthorized_callers_cannot_tell_which_pods_exist()).await;

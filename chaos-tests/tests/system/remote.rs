@@ -101,7 +101,7 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
         "[providers.remote]\nservers = ['{server}']\nca = '{}'\n",
         ca.display()
     ));
-    let local = Box::pin(local.bring_up()).await;
+    let local = local.bring_up().await;
     let bossctl = Bossctl::of(&local);
 
     bossctl.succeed(&["apply", "-f", &manifests::example("remote-pod.yaml")]).await;
@@ -167,7 +167,7 @@ fn a_service_routes_to_a_remote_pod() {
             .configure_nodes(&format!("[providers.remote]\nservers = ['{server}']\nca = {ca:?}"));
         shell_image::preload(cluster.layout()).expect("this machine has a shell");
         cluster.isolate_machines(spec.placement).await;
-        let cluster = Box::pin(cluster.bring_up()).await;
+        let cluster = cluster.bring_up().await;
         let bossctl = Bossctl::of(&cluster);
         apply(&cluster, ROLE).await;
         set_token(&cluster, &cluster.token("near", &[])).await;

@@ -161,7 +161,7 @@ async fn cluster_auditing_reads(nodes: usize) -> Cluster {
     let path = cluster.layout().server_directory(cluster.addresses(1)).join("server.toml");
     let text = fs::read_to_string(&path).expect("the file is readable");
     fs::write(&path, format!("{text}\n[audit]\nreads = true\n")).expect("the file is writable");
-    Box::pin(cluster.bring_up()).await
+    cluster.bring_up().await
 }
 
 /// Returns the streaming methods that were called, and the object of each registry watch.

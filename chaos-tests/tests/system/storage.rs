@@ -110,7 +110,7 @@ async fn a_checkpoint_needs_quota_and_room_and_nothing_wakes_under_disk_pressure
     let Some(criu) = criu::program() else { return };
     let (cluster, disk) = prepare(1, 200);
     configure_criu(&cluster, &criu);
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     let disk = disk;
     wait_for_hibernation(&cluster, 1).await;
     let pod = sleeper("box", shell_image::NAME, cluster.node_name(0));
@@ -168,7 +168,7 @@ async fn the_restore_of_many_small_files_stops_before_disk_pressure() {
         return;
     }
     let (cluster, disk) = prepare(1, 200);
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     let disk = disk;
     let client = cluster.client(1);
     client.api::<v1::PersistentVolumeClaim>("default").create(claim("data", None)).await.unwrap();

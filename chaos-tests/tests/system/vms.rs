@@ -82,7 +82,7 @@ fn on_cluster(configure: fn(&Path) -> String, test: impl AsyncFnOnce(Cluster) + 
         cluster.configure_nodes(&configure(cluster.dir()));
         shell_image::preload(cluster.layout()).unwrap();
         cluster.isolate_machines(spec.placement).await;
-        Box::pin(test(Box::pin(cluster.bring_up()).await)).await;
+        Box::pin(test(cluster.bring_up().await)).await;
     };
     net::in_new_namespaces(run).expect("root can create a network namespace");
 }

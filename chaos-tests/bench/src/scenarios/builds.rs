@@ -48,7 +48,7 @@ async fn measure(spec: Spec, runs: usize, context_mib: u64) -> Result<String, Bo
     let mut report = format!("Image builds, without a network\n{}", Environment::capture(spec));
     let cluster = Cluster::prepare(spec);
     shell_image::preload(cluster.layout())?;
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     let buildkit = BuildKit::start().await?;
     let mut times: [[Vec<Duration>; 2]; 3] = Default::default();
     let warm_up = [write_context(&cluster, "warm-up", 0, 0)?];

@@ -29,7 +29,7 @@ pub fn measure_credentials(rounds: usize) -> Result<String, String> {
 }
 
 async fn measure(rounds: usize) -> Result<String, String> {
-    let fixture = Box::pin(Fixture::start(1, "tools/https.tar", "")).await;
+    let fixture = Fixture::start(1, "tools/https.tar", "").await;
     fixture.start_nginx().await;
     fixture.run_pod("plain", pod_spec(json!({"egress": ["*.test"]}))).await;
     fixture.run_pod("box", pod_spec(network_with_key(&["nginx.test"]))).await;

@@ -121,7 +121,7 @@ pub async fn measure_scale(
 ) -> Result<Environment, String> {
     load.check(spec.servers)?;
     let environment = Environment::capture(Spec { nodes: load.nodes as usize, ..spec });
-    let cluster = Box::pin(Cluster::start(Spec { nodes: 0, ..spec })).await;
+    let cluster = Cluster::start(Spec { nodes: 0, ..spec }).await;
     let admin = cluster.client(cluster.leader().await);
     let mut run = Run { load, cluster, admin, simulators: Vec::new(), report };
     let server = binaries::find("boss-server").map_err(|error| error.to_string())?;

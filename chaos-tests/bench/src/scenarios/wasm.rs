@@ -46,7 +46,7 @@ pub async fn measure_wasm(spec: Spec, runs: usize, python: &Path) -> Result<Wasm
     let environment = Environment::capture(spec);
     let cluster = Cluster::prepare(spec);
     cluster.configure_nodes(&format!("[providers.wasm]\nprogram = {program:?}\n"));
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     vms::wait_for_provider(&cluster, "wasm", |provider| provider.healthy).await;
     let module =
         manifests::examples().join("../../node/wasm/modules/sleep.wat").display().to_string();

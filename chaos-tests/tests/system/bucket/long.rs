@@ -95,7 +95,7 @@ async fn the_bucket_and_the_keys_bring_back_volumes_and_hibernated_sandboxes() {
     let cluster = Cluster::prepare(Spec::default());
     bucket.configure(&cluster, "");
     configure_criu(&cluster, &criu);
-    let mut cluster = Box::pin(cluster.bring_up()).await;
+    let mut cluster = cluster.bring_up().await;
     wait_for_hibernation(&cluster, 1).await;
     let bossctl = Bossctl::of(&cluster);
     import_shell(&cluster, &[]).await;

@@ -18,7 +18,7 @@ impl Fixture {
     /// Starts the cluster. `config` is added to the configuration of each node.
     pub(super) async fn start(nodes: usize, auth: RegistryAuth, config: &str) -> Self {
         let cluster = Cluster::prepare(Spec { nodes, ..Spec::default() });
-        Box::pin(Self::bring_up(cluster, auth, config)).await
+        Self::bring_up(cluster, auth, config).await
     }
 
     /// Like [`Self::start`], for a cluster that the caller has prepared.
@@ -27,7 +27,7 @@ impl Fixture {
         cluster.configure_nodes(config);
         registry.configure_nodes(&cluster).expect("the nodes have a configuration");
         shell_image::preload(cluster.layout()).expect("this machine has a shell");
-        let cluster = Box::pin(cluster.bring_up()).await;
+        let cluster = cluster.bring_up().await;
         Self { bossctl: Bossctl::of(&cluster), cluster, registry }
     }
 

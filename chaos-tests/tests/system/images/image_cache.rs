@@ -11,7 +11,7 @@ async fn node_of(test: &Fixture, pod: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_are_placed_by_pull_bandwidth_snapshot_location_and_profile() {
-    let test = Box::pin(Fixture::start(2, RegistryAuth::Anonymous, "")).await;
+    let test = Fixture::start(2, RegistryAuth::Anonymous, "").await;
     let image = test.push("tools:1", "first").await;
     test.refuse("annotate node node-1 boss.dev/pull-bandwidth=0", "", "bytes per second").await;
     test.refuse("annotate namespace default boss.dev/warm-images=17", "", "0 to 16").await;
@@ -37,7 +37,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_most_used_image_is_pulled_onto_other_nodes_after_its_pods_are_deleted() {
-        let test = Box::pin(Fixture::start(2, RegistryAuth::Anonymous, "")).await;
+        let test = Fixture::start(2, RegistryAuth::Anonymous, "").await;
         test.succeed("cordon node-2").await;
         test.succeed("annotate namespace default boss.dev/warm-images=1").await;
         let popular = test.push("popular:1", "popular").await;
@@ -55,7 +55,7 @@ mod long {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_full_cache_loses_only_images_that_are_pulled_and_unused() {
         let config = "[images]\ncache_mib = 1\n";
-        let test = Box::pin(Fixture::start(1, RegistryAuth::Anonymous, config)).await;
+        let test = Fixture::start(1, RegistryAuth::Anonymous, config).await;
         let mounted = test.push("mounted:1", "mounted").await;
         let idle = test.push("idle:1", "idle").await;
         test.apply(&pod_with_volume("user", &mounted, "IfNotPresent", "")).await;

@@ -18,7 +18,7 @@ const EXPECTED: &str = "first\n/part/tool\n\n/tools:\nbin\nread-only\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_volume_needs_its_pull_secret_and_keeps_its_image_for_the_life_of_the_pod() {
-    let mut test = Box::pin(Fixture::start(1, RegistryAuth::Password, "")).await;
+    let mut test = Fixture::start(1, RegistryAuth::Password, "").await;
     let example = manifests::examples().join("../migrate/fast-sandbox-infra.yaml");
     test.apply(&fs::read_to_string(example).expect("the example exists")).await;
     let image = test.push("tools:1", "first").await;
@@ -53,7 +53,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_built_image_is_mounted_on_every_node_in_forks_and_only_in_its_namespace() {
-        let test = Box::pin(Fixture::start(3, RegistryAuth::Anonymous, "")).await;
+        let test = Fixture::start(3, RegistryAuth::Anonymous, "").await;
         let context = "mkdir context; cd context; echo built >file
                        printf 'FROM scratch\\nCOPY file /bin/file\\n' >Dockerfile";
         vms::run_script(test.bossctl.home(), context, &[]).await;
@@ -87,7 +87,7 @@ mod long {
         }
         let config = "[providers.microvm]\naccelerator = 'emulation'\n[providers.runsc]\n\
                       [providers.concurrent_starts_max]\nmicrovm = 1\n";
-        let test = Box::pin(Fixture::start(1, RegistryAuth::Anonymous, config)).await;
+        let test = Fixture::start(1, RegistryAuth::Anonymous, config).await;
         let image = test.push("tools:1", "first").await;
         for (provider, field) in [
             ("container", "hostUsers: false"),
@@ -106,7 +106,7 @@ async fn a_volume_that_is_populated_from_an_image_gets_its_acls_and_no_whiteout(
     if !requirements::is_root() {
         return;
     }
-    let test = Box::pin(Fixture::start(1, RegistryAuth::Anonymous, "")).await;
+    let test = Fixture::start(1, RegistryAuth::Anonymous, "").await;
     // The ACL lets user 1000 read.
     let script = r#"mkdir -m 755 bin data; cp /bin/busybox bin/sh; echo text >data/file; touch data/.wh.absent
         python3 -c "import os, struct; os.setxattr('data/file', 'system.posix_acl_access',

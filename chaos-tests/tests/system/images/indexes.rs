@@ -35,7 +35,7 @@ async fn prepared_images_share_their_files_and_start_without_the_layers_in_the_r
     if !requirements::is_root() {
         return;
     }
-    let test = Box::pin(Fixture::start(2, RegistryAuth::Anonymous, "")).await;
+    let test = Fixture::start(2, RegistryAuth::Anonymous, "").await;
     let data = DataImage::push(&test.registry, "data:1").await.unwrap();
     vms::run_script(test.registry.dir(), "tar -cf other.tar --mtime=@1 [0-7]", &[]).await;
     let source = format!("tarball:{}/other.tar", test.registry.dir().display());
@@ -60,7 +60,7 @@ async fn the_first_use_indexes_an_image_and_the_servers_relay_it_without_a_peer_
         return;
     }
     let config = "[images]\nindex_min_mib = 15\nserve_peers = false\n";
-    let test = Box::pin(Fixture::start(2, RegistryAuth::Anonymous, config)).await;
+    let test = Fixture::start(2, RegistryAuth::Anonymous, config).await;
     let data = DataImage::push(&test.registry, "data:1").await.unwrap();
     test.mount("first", "node-1", &data.name).await;
     test.cluster.wait_for_phase("first", "Running").await;
@@ -76,7 +76,7 @@ async fn a_copy_of_a_private_images_manifest_gives_no_access_to_its_layers() {
     }
     let public = Registry::start(RegistryAuth::Anonymous).await.unwrap();
     let config = format!("[images.registries.\"{}\"]\nplain_http = true\n", public.name());
-    let test = Box::pin(Fixture::start(2, RegistryAuth::Password, &config)).await;
+    let test = Fixture::start(2, RegistryAuth::Password, &config).await;
     let data = DataImage::push(&test.registry, "data:1").await.unwrap();
     let source = format!("tarball:{}/layer.tar", test.registry.dir().display());
     let copy = public.push(&source, "data:1").await.unwrap();
@@ -97,7 +97,7 @@ async fn a_copy_of_a_private_images_manifest_gives_no_access_to_its_layers() {
 async fn the_layers_of_a_failed_private_pull_stay_private_after_a_restart() {
     let public = Registry::start(RegistryAuth::Anonymous).await.unwrap();
     let config = format!("[images.registries.\"{}\"]\nplain_http = true\n", public.name());
-    let mut test = Box::pin(Fixture::start(1, RegistryAuth::Password, &config)).await;
+    let mut test = Fixture::start(1, RegistryAuth::Password, &config).await;
     // The pull fails after its downloads, because a hard link has no target.
     let script = "head -c 200000 /dev/urandom >secret; tar -cf 1.tar secret
         touch target; ln target link; tar -cf 2.tar target link; tar --delete -f 2.tar target";
@@ -124,7 +124,7 @@ async fn pods_on_several_nodes_mount_a_volume_snapshot_which_then_cannot_be_dele
         return;
     }
     for config in ["", "[images]\nlazy = false\n"] {
-        let test = Box::pin(Fixture::start(3, RegistryAuth::Anonymous, config)).await;
+        let test = Fixture::start(3, RegistryAuth::Anonymous, config).await;
         let claims = test.cluster.client(1).api::<v1::PersistentVolumeClaim>("default");
         claims.create(claim("data", None)).await.unwrap();
         test.succeed("run -d --name writer --network none --pull never -v data:/data localhost/shell sleep 600").await;
@@ -155,7 +155,7 @@ mod long {
         };
         let cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
         bucket.configure(&cluster, "");
-        let mut test = Box::pin(Fixture::bring_up(cluster, RegistryAuth::Anonymous, "")).await;
+        let mut test = Fixture::bring_up(cluster, RegistryAuth::Anonymous, "").await;
         let data = DataImage::push(&test.registry, "data:1").await.unwrap();
         test.succeed(&format!("image prepare {}", data.name)).await;
         let first = test.indexes().await.remove(0).metadata.unwrap().name;
@@ -189,7 +189,7 @@ mod long {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_list_is_prepared_on_one_node_despite_restarts_of_the_leader_and_the_agent() {
         let cluster = Cluster::prepare(Spec { servers: 3, nodes: 2, ..Spec::default() });
-        let mut test = Box::pin(Fixture::bring_up(cluster, RegistryAuth::Anonymous, "")).await;
+        let mut test = Fixture::bring_up(cluster, RegistryAuth::Anonymous, "").await;
         let mut args = vec!["image".to_owned(), "prepare".to_owned()];
         for tag in 0..20 {
             args.push(DataImage::push(&test.registry, &format!("data:{tag}")).await.unwrap().name);
@@ -215,7 +215,7 @@ mod long {
         if !requirements::is_root() {
             return;
         }
-        let mut test = Box::pin(Fixture::start(3, RegistryAuth::Anonymous, "")).await;
+        let mut test = Fixture::start(3, RegistryAuth::Anonymous, "").await;
         let data = DataImage::push(&test.registry, "data:1").await.unwrap();
         test.succeed(&format!("image prepare {} --node node-1", data.name)).await;
         test.mount("reader", "node-2", &data.name).await;
@@ -235,7 +235,7 @@ mod long {
         if !requirements::is_root() {
             return;
         }
-        let mut test = Box::pin(Fixture::start(2, RegistryAuth::Anonymous, "")).await;
+        let mut test = Fixture::start(2, RegistryAuth::Anonymous, "").await;
         let (data, dir) =
             (DataImage::push(&test.registry, "data:1").await.unwrap(), test.registry.dir());
         vms::run_script(dir, "skopeo copy -q tarball:layer.tar oci:layout", &[]).await;
@@ -271,7 +271,7 @@ mod long {
         if !requirements::is_root() {
             return;
         }
-        let test = Box::pin(Fixture::start(2, RegistryAuth::Password, "")).await;
+        let test = Fixture::start(2, RegistryAuth::Password, "").await;
         let data = DataImage::push(&test.registry, "data:1").await.unwrap();
         test.apply(&data_images::log_in(&test.registry, test.bossctl.home()).unwrap().to_string())
             .await;

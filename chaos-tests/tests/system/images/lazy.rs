@@ -46,7 +46,7 @@ struct Lazy {
 impl Lazy {
     async fn start(config: &str) -> Option<Self> {
         requirements::is_root().then_some(())?;
-        let test = Box::pin(Fixture::start(2, RegistryAuth::Anonymous, config)).await;
+        let test = Fixture::start(2, RegistryAuth::Anonymous, config).await;
         Some(Box::pin(Self::prepare(test, LAYERS)).await)
     }
 
@@ -207,7 +207,7 @@ pub(crate) async fn check_upgrade(release: &Path) {
     let installed = cluster.dir().join("boss-node");
     fs::copy(binaries::find("boss-node").unwrap(), &installed).unwrap();
     cluster.use_node_binary(NODE, installed.clone());
-    let test = Box::pin(Fixture::bring_up(cluster, RegistryAuth::Anonymous, "")).await;
+    let test = Fixture::bring_up(cluster, RegistryAuth::Anonymous, "").await;
     let mut lazy = Box::pin(Lazy::prepare(test, LAYERS)).await;
     lazy.run("new", json!({})).await;
     let source = format!("tarball:{0}/1.tar:{0}/2.tar", lazy.test.registry.dir().display());
@@ -242,7 +242,7 @@ mod long {
         requirements::is_root().then_some(())?;
         let cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
         let disk = SmallDisk::mount(cluster.node_state_dir(NODE), 80);
-        let test = Box::pin(Fixture::bring_up(cluster, RegistryAuth::Anonymous, "")).await;
+        let test = Fixture::bring_up(cluster, RegistryAuth::Anonymous, "").await;
         let layers = LAYERS.replace("0 1 2 3 4 5 6 7", "$(seq 0 69)");
         Some((disk, Box::pin(Lazy::prepare(test, &layers)).await))
     }

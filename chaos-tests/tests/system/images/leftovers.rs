@@ -11,7 +11,7 @@ async fn an_agent_starts_after_an_interrupted_self_test_and_its_run_leaves_no_mo
     if !requirements::is_root() {
         return;
     }
-    let mut test = Box::pin(Fixture::start(1, RegistryAuth::Anonymous, "")).await;
+    let mut test = Fixture::start(1, RegistryAuth::Anonymous, "").await;
     let owner = fs::read(test.cluster.node_state_dir(0).join("node.json")).unwrap();
     let owner: serde_json::Value = serde_json::from_slice(&owner).unwrap();
     let id = owner["id"].as_str().unwrap();

@@ -104,7 +104,7 @@ async fn only_images_that_a_key_of_the_namespace_has_signed_run() {
     if !binaries::has_tool(COSIGN) {
         return boss_base::skip::missing("cosign is not installed: run `make deps`");
     }
-    let test = Box::pin(Fixture::start()).await;
+    let test = Fixture::start().await;
     let classic = test.push_signed("classic", "ours", CLASSIC).await;
     let bundle = test.push_signed("bundle", "ours", BUNDLE).await;
     let unsigned = test.push("unsigned").await;
@@ -141,7 +141,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_tenant_can_neither_remove_the_keys_nor_pose_as_a_build_step() {
-        let test = Box::pin(Fixture::start()).await;
+        let test = Fixture::start().await;
         let file = test.cosign.home().join("ours.pub");
         let pem = fs::read_to_string(&file).expect("the key exists").replace('\n', "\r\n");
         fs::write(file, format!("\u{feff}{pem}")).expect("the file is writable");
@@ -178,7 +178,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_signature_covers_one_digest_and_an_attestation_is_no_signature() {
-        let test = Box::pin(Fixture::start()).await;
+        let test = Fixture::start().await;
         let attested = test.push("attested").await;
         fs::write(test.cosign.home().join("report"), "{}").expect("the file is writable");
         test.cosign(&format!("attest {OFFLINE} --key ours.key --predicate report {attested}"))
@@ -213,7 +213,7 @@ mod long {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn pools_builds_snapshots_and_debug_containers_need_signatures_too() {
-        let test = Box::pin(Fixture::start()).await;
+        let test = Fixture::start().await;
         let signed = test.push_signed("signed", "ours", BUNDLE).await;
         let unsigned = test.push("unsigned").await;
         let context = test.bossctl.home().join("context");

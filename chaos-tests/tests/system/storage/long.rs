@@ -16,7 +16,7 @@ async fn a_node_with_200_mb_runs_100_built_images_of_20_mb() {
         return;
     }
     let (cluster, disk) = prepare(3, 200);
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     let _disk = disk;
     let small = cluster.node_name(2);
     run(&cluster, &format!("cordon {small}")).await;

@@ -29,7 +29,7 @@ async fn sandboxes_that_the_last_release_has_started_or_hibernated_wake_and_move
     cluster.use_release(&release_dir());
     bucket.configure(&cluster, "");
     configure_criu(&cluster, &criu);
-    let mut cluster = Box::pin(cluster.bring_up()).await;
+    let mut cluster = cluster.bring_up().await;
     wait_for_hibernation(&cluster, 2).await;
     import_shell(&cluster, &[]).await;
     let mut counters = Vec::new();
@@ -75,7 +75,7 @@ async fn a_move_and_an_upload_that_are_under_way_during_the_upgrade_finish() {
     cluster.use_release(&release_dir());
     bucket.configure(&cluster, "");
     configure_criu(&cluster, &criu);
-    let mut cluster = Box::pin(cluster.bring_up()).await;
+    let mut cluster = cluster.bring_up().await;
     wait_for_hibernation(&cluster, 2).await;
     import_shell(&cluster, &[]).await;
     let old = Bossctl::of(&cluster).with_release(&release_dir());
@@ -134,7 +134,7 @@ async fn snapshots_of_both_kinds_that_the_last_release_has_stored_are_verified_a
     let mut cluster = Cluster::prepare(Spec { nodes: 3, ..Spec::default() });
     cluster.use_release(&release_dir());
     bucket.configure(&cluster, "");
-    let mut cluster = Box::pin(cluster.bring_up()).await;
+    let mut cluster = cluster.bring_up().await;
     import_shell(&cluster, &[]).await;
     let client = cluster.client(1);
     client.api::<PersistentVolumeClaim>("default").create(claim("data", None)).await.unwrap();

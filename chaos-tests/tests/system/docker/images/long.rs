@@ -79,7 +79,7 @@ async fn swe_bench() {
     let mut cluster = Cluster::prepare(Spec { servers: 1, placement, ..Spec::default() });
     cluster.configure_nodes("[providers.microvm]\naccelerator = 'emulation'");
     cluster.isolate_machines(placement).await;
-    let cluster = Box::pin(cluster.bring_up()).await;
+    let cluster = cluster.bring_up().await;
     vms::wait_for_provider(&cluster, "microvm", |provider| provider.healthy).await;
     Tenant::log_in(&cluster).await;
     let tenant = Tenant::serve(&cluster, &["-n", "red"]).await;
