@@ -271,7 +271,7 @@ impl Images {
         let record = index.find(name)?;
         let logins = credentials.iter().filter_map(|credentials| credentials.find(name));
         let mut logins = logins.map(|login| Access::for_login(index.fingerprint(login)));
-        let is_public = record.access.includes(&Access::Anybody);
+        let is_public = record.access.includes(&Access::Public);
         if !is_public && !logins.any(|login| record.access.includes(&login)) {
             return None;
         }

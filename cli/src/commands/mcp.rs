@@ -48,7 +48,7 @@ type Call<'a> = LocalBoxFuture<'a, (Value, Result<String, String>)>;
 
 /// The action that a message requires.
 #[derive(Debug, PartialEq)]
-enum Step {
+enum MessageAction {
     Respond(Value),
     Call { id: Value, name: String, arguments: Value },
     Cancel(Value),
@@ -78,15 +78,15 @@ pub(super) async fn run(args: &Mcp, session: &Session) -> Result<Exit, Failure> 
         };
         let Some(line) = line else { break };
         match line.map_or_else(|id| too_long_response(&id), |line| classify_message(&line)) {
-            Step::Respond(message) => send(&message),
-            Step::Call { id, .. } if pending.contains_key(&id.to_string()) => {
+            MessageAction::Respond(message) => send(&message),
+            MessageAction::Call { id, .. } if pending.contains_key(&id.to_string()) => {
                 send(&error(&id, INVALID_REQUEST, "a call with this id is still running"));
             }
-            Step::Call { id, .. } if calls.len() >= CALLS_MAX => {
+            MessageAction::Call { id, .. } if calls.len() >= CALLS_MAX => {
                 let busy = format!("{CALLS_MAX} calls are running: wait for one of them");
                 send(&response(&id, &content(Err(busy))));
             }
-            Step::Call { id, name, arguments } => {
+            MessageAction::Call { id, name, arguments } => {
                 let (cancel, cancelled) = oneshot::channel();
                 pending.insert(id.to_string(), cancel);
                 let sandboxes = &sandboxes;
@@ -94,8 +94,8 @@ pub(super) async fn run(args: &Mcp, session: &Session) -> Result<Exit, Failure> 
                     (id, tools::call(sandboxes, &name, arguments, cancelled).await)
                 }));
             }
-            Step::Cancel(id) => drop(pending.remove(&id.to_string())),
-            Step::Ignore => {}
+            MessageAction::Cancel(id) => drop(pending.remove(&id.to_string())),
+            MessageAction::Ignore => {}
         }
     }
     pending.clear();
@@ -141,19 +141,19 @@ fn read_line(input: &mut impl BufRead) -> io::Result<Option<Line>> {
     }
 }
 
-fn too_long_response(id: &Value) -> Step {
+fn too_long_response(id: &Value) -> MessageAction {
     let reason = format!("a message must have at most {LINE_BYTES_MAX} bytes");
-    Step::Respond(error(id, INVALID_REQUEST, &reason))
+    MessageAction::Respond(error(id, INVALID_REQUEST, &reason))
 }
 
-fn classify_message(line: &[u8]) -> Step {
+fn classify_message(line: &[u8]) -> MessageAction {
     let refuse = |code, reason: &str| {
         let mut outline = Outline::default();
         outline.push(line);
-        Step::Respond(error(&outline.id(), code, reason))
+        MessageAction::Respond(error(&outline.id(), code, reason))
     };
     if line.trim_ascii().is_empty() {
-        return Step::Ignore;
+        return MessageAction::Ignore;
     }
     let parsed = serde_json::from_slice(line)
         .or_else(|_| serde_json::from_slice(&malformed::replace_lone_surrogates(line)));
@@ -166,13 +166,13 @@ fn classify_message(line: &[u8]) -> Step {
     let id = message.remove("id");
     let (method, id) = match (message.get("method").and_then(Value::as_str), id) {
         (Some("notifications/cancelled"), None) => {
-            return Step::Cancel(params["requestId"].clone());
+            return MessageAction::Cancel(params["requestId"].clone());
         }
         (Some(method), Some(id)) => (method, id),
         // Ignore other notifications, and responses, since this server sends no requests.
-        _ => return Step::Ignore,
+        _ => return MessageAction::Ignore,
     };
-    Step::Respond(match (method, params["name"].as_str()) {
+    MessageAction::Respond(match (method, params["name"].as_str()) {
         ("initialize", _) => {
             let supported =
                 VERSIONS.into_iter().find(|version| params["protocolVersion"] == *version);
@@ -186,7 +186,7 @@ fn classify_message(line: &[u8]) -> Step {
         ("ping", _) => response(&id, &json!({})),
         ("tools/list", _) => response(&id, &json!({ "tools": tools::list() })),
         ("tools/call", Some(name)) if tools::list().iter().any(|tool| tool["name"] == name) => {
-            return Step::Call {
+            return MessageAction::Call {
                 id,
                 name: name.to_owned(),
                 arguments: params["arguments"].clone(),
@@ -229,17 +229,23 @@ mod tests {
             (r#"{"id": 1, "method": "tools/call", "params": 3}"#, INVALID_PARAMS),
             (r#"{"id": 1, "method": "tools/call", "params": {"name": "x"}}"#, INVALID_PARAMS),
         ] {
-            let Step::Respond(reply) = classify_message(line.as_bytes()) else { panic!("{line}") };
+            let MessageAction::Respond(reply) = classify_message(line.as_bytes()) else {
+                panic!("{line}")
+            };
             assert_eq!(reply["error"]["code"], code, "{reply}");
         }
-        assert_eq!(classify_message(br#"{"method": "notifications/initialized"}"#), Step::Ignore);
+        assert_eq!(
+            classify_message(br#"{"method": "notifications/initialized"}"#),
+            MessageAction::Ignore
+        );
     }
 
     #[test]
     fn a_client_gets_its_version_or_else_the_newest() {
         for (requested, expected) in [("2024-11-05", "2024-11-05"), ("1999", VERSIONS[0])] {
             let line = json!({"id": "a", "method": "initialize", "params": {"protocolVersion": requested}});
-            let Step::Respond(reply) = classify_message(line.to_string().as_bytes()) else {
+            let MessageAction::Respond(reply) = classify_message(line.to_string().as_bytes())
+            else {
                 panic!("{line}")
             };
             assert_eq!(reply["result"]["protocolVersion"], expected);
@@ -258,7 +264,9 @@ mod tests {
 
         let deep = format!(r#"{{"id": "a", "params": {}{}}}"#, "[".repeat(200), "]".repeat(200));
         for line in [&*deep, r#"{"params": {"a": NaN}, "id": "a"}"#] {
-            let Step::Respond(reply) = classify_message(line.as_bytes()) else { panic!("{line}") };
+            let MessageAction::Respond(reply) = classify_message(line.as_bytes()) else {
+                panic!("{line}")
+            };
             assert_eq!((&reply["id"], &reply["error"]["code"]), (&json!("a"), &json!(PARSE_ERROR)));
         }
     }
@@ -270,7 +278,7 @@ mod tests {
         let line = format!(
             r#"{{"id": 1, "method": "tools/call", "params": {{"name": {name}, "arguments": {arguments}}}}}"#
         );
-        let Step::Call { arguments, .. } = classify_message(line.as_bytes()) else {
+        let MessageAction::Call { arguments, .. } = classify_message(line.as_bytes()) else {
             panic!("{line}")
         };
         assert_eq!(arguments, "\u{fffd} \u{fffd} \u{1f600} \\ud83d \u{fffd}");

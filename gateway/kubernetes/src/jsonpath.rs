@@ -23,10 +23,10 @@ enum Part {
 
 /// A JSONPath expression.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Path(Vec<Step>);
+pub struct Path(Vec<PathSegment>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+enum PathSegment {
     Field(String),
     /// An array index. Negative indices count from the end.
     Index(i64),
@@ -176,10 +176,13 @@ impl Path {
     #[must_use]
     pub fn field_names(&self) -> Vec<&str> {
         let names = self.0.iter().flat_map(|step| match step {
-            Step::Field(name) => vec![&**name],
-            Step::Filter(path, _) => path.field_names(),
-            Step::Union(paths) => paths.iter().flat_map(Path::field_names).collect(),
-            Step::Index(_) | Step::Slice(..) | Step::All | Step::Descend => Vec::new(),
+            PathSegment::Field(name) => vec![&**name],
+            PathSegment::Filter(path, _) => path.field_names(),
+            PathSegment::Union(paths) => paths.iter().flat_map(Path::field_names).collect(),
+            PathSegment::Index(_)
+            | PathSegment::Slice(..)
+            | PathSegment::All
+            | PathSegment::Descend => Vec::new(),
         });
         names.collect()
     }
@@ -191,11 +194,16 @@ impl Path {
     }
 
     fn multiplying_steps(&self) -> usize {
-        let count = |step: &Step| match step {
-            Step::Descend => 1,
-            Step::Union(paths) => 1 + paths.iter().map(Self::multiplying_steps).sum::<usize>(),
-            Step::Filter(path, _) => path.multiplying_steps(),
-            Step::Field(_) | Step::Index(_) | Step::Slice(..) | Step::All => 0,
+        let count = |step: &PathSegment| match step {
+            PathSegment::Descend => 1,
+            PathSegment::Union(paths) => {
+                1 + paths.iter().map(Self::multiplying_steps).sum::<usize>()
+            }
+            PathSegment::Filter(path, _) => path.multiplying_steps(),
+            PathSegment::Field(_)
+            | PathSegment::Index(_)
+            | PathSegment::Slice(..)
+            | PathSegment::All => 0,
         };
         self.0.iter().map(count).sum()
     }
@@ -211,7 +219,7 @@ impl Path {
     }
 }
 
-impl Step {
+impl PathSegment {
     fn select<'v>(&self, value: &'v Value) -> Vec<&'v Value> {
         let items = || value.as_array().map_or(&[][..], Vec::as_slice);
         match self {
@@ -294,22 +302,22 @@ impl Reader<'_> {
                 Some('.') => {
                     self.0.next();
                     let descends = self.0.next_if_eq(&'.').is_some();
-                    steps.extend(descends.then_some(Step::Descend));
+                    steps.extend(descends.then_some(PathSegment::Descend));
                     match self.0.peek() {
                         Some('*') => {
                             self.0.next();
-                            steps.push(Step::All);
+                            steps.push(PathSegment::All);
                         }
                         // `.` alone is the value itself, and `.['a.b']` is a bracketed name.
                         None if !descends => {}
                         Some('[') => {}
-                        _ => steps.push(Step::Field(self.name()?)),
+                        _ => steps.push(PathSegment::Field(self.name()?)),
                     }
                 }
                 Some('[') => steps.push(self.brackets()?),
                 // Accept `items[*]` for `.items[*]`.
                 Some(c) if steps.is_empty() && is_name_char(*c) => {
-                    steps.push(Step::Field(self.name()?));
+                    steps.push(PathSegment::Field(self.name()?));
                 }
                 _ => return Ok(Path(steps)),
             }
@@ -325,7 +333,7 @@ impl Reader<'_> {
         if name.is_empty() { Err("a name is missing after a dot".to_owned()) } else { Ok(name) }
     }
 
-    fn brackets(&mut self) -> Result<Step, String> {
+    fn brackets(&mut self) -> Result<PathSegment, String> {
         self.0.next();
         let mut steps = vec![self.subscript()?];
         while self.0.next_if_eq(&',').is_some() {
@@ -338,33 +346,33 @@ impl Reader<'_> {
         }
         // In a union, kubectl parses each name as a path: `['metadata.name', 'status.phase']`.
         let path = |step| match step {
-            Step::Field(name) => Path::parse(&name),
+            PathSegment::Field(name) => Path::parse(&name),
             step => Ok(Path(vec![step])),
         };
-        steps.into_iter().map(path).collect::<Result<_, _>>().map(Step::Union)
+        steps.into_iter().map(path).collect::<Result<_, _>>().map(PathSegment::Union)
     }
 
-    fn subscript(&mut self) -> Result<Step, String> {
+    fn subscript(&mut self) -> Result<PathSegment, String> {
         Ok(match self.0.peek() {
             Some('*') => {
                 self.0.next();
-                Step::All
+                PathSegment::All
             }
-            Some('"' | '\'') => Step::Field(self.quoted()?),
+            Some('"' | '\'') => PathSegment::Field(self.quoted()?),
             Some('?') => self.filter()?,
             _ => {
                 let from = self.number()?;
                 match self.0.next_if_eq(&':') {
-                    Some(_) => Step::Slice(from, self.number()?),
+                    Some(_) => PathSegment::Slice(from, self.number()?),
                     // `[]` is the first item.
-                    None => Step::Index(from.unwrap_or(0)),
+                    None => PathSegment::Index(from.unwrap_or(0)),
                 }
             }
         })
     }
 
     /// Parses a filter such as `?(@.type=="Ready")`.
-    fn filter(&mut self) -> Result<Step, String> {
+    fn filter(&mut self) -> Result<PathSegment, String> {
         self.0.next();
         self.expect('(')?;
         self.skip_spaces();
@@ -391,7 +399,7 @@ impl Reader<'_> {
         };
         self.skip_spaces();
         self.expect(')')?;
-        Ok(Step::Filter(path, predicate))
+        Ok(PathSegment::Filter(path, predicate))
     }
 
     fn value(&mut self) -> Result<Value, String> {

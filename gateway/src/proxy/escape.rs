@@ -41,7 +41,7 @@ enum Protocol {
 }
 
 /// The result of one parser step.
-enum Step {
+enum ParseProgress {
     /// The parser needs more input.
     Incomplete,
     /// A line or a frame was moved to the output. This many following bytes pass unchanged.
@@ -50,7 +50,7 @@ enum Step {
     Http2,
 }
 
-impl Step {
+impl ParseProgress {
     /// The rest of the connection passes unchanged.
     const PASS_ALL: Self = Self::Pass(u64::MAX);
 }
@@ -82,9 +82,9 @@ impl<S> EscapeTargets<S> {
                 }
             };
             match step {
-                Step::Incomplete => break,
-                Step::Pass(length) => self.verbatim = length,
-                Step::Http2 => {
+                ParseProgress::Incomplete => break,
+                ParseProgress::Pass(length) => self.verbatim = length,
+                ParseProgress::Http2 => {
                     self.protocol = Protocol::Http2(Http2::default());
                     self.verbatim = http2::PREFACE_REST_BYTES;
                 }

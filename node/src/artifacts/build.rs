@@ -152,9 +152,9 @@ impl Images {
         let record = self.index().get(&image.digest).cloned();
         let record = record.ok_or_else(|| Error::NotFound(image.digest.to_string()))?;
         let mut content = self.image_content(&record, blobs)?;
-        // The layers of a private image become the namespace's own: its pods need no credentials,
-        // and no pull on another node finds them.
-        if record.access != Access::Anybody {
+        // Base layers go to the store that all pulls on a node share. Those of a private image are
+        // stored with the namespace's own layers instead, so only its pods get them, without credentials.
+        if record.access != Access::Public {
             content.layers.iter_mut().for_each(|layer| layer.base = false);
         }
         Ok(content)

@@ -158,7 +158,7 @@ impl Capture {
         let mut blobs = Vec::new();
         let mut content = store.image_content(&parent, &mut blobs)?;
         let inherited_bytes = snapshots::own_bytes(&content);
-        if parent.snapshot.is_none() && parent.access != Access::Anybody {
+        if parent.snapshot.is_none() && parent.access != Access::Public {
             let name: Reference = origin.image_name.parse()?;
             content.private_base = name.at(parent.digest.clone()).to_string();
         }

@@ -26,7 +26,7 @@ impl Images {
             .filter(|record| names.iter().any(|name| record.names.contains(name)))
             .ok_or_else(not_found)?;
         let private_base =
-            if record.access == Access::Anybody { String::new() } else { name.to_string() };
+            if record.access == Access::Public { String::new() } else { name.to_string() };
         let store = self.clone();
         let describe = move || {
             let _guard = guard;
@@ -58,7 +58,7 @@ impl Images {
         }
         let record = Record {
             names: [copy_name(name)].into(),
-            access: if is_private { Access::Logins(BTreeSet::new()) } else { Access::Anybody },
+            access: if is_private { Access::Logins(BTreeSet::new()) } else { Access::Public },
             source: Source::Registry,
             ..self.new_record(digest.clone(), &content, &blobs)?
         };

@@ -103,7 +103,7 @@ impl Images {
             size_bytes: layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum(),
             layers,
             last_used_s: self.now_s(),
-            access: Access::Anybody,
+            access: Access::Public,
             source: Source::Import,
             verified: Default::default(),
             snapshot: None,

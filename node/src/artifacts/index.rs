@@ -98,7 +98,7 @@ impl Record {
                     self.names.iter().map(|name| name.split_once('@').map(|parts| parts.1));
                 let has_tag = digests.clone().any(|digest| digest.is_none());
                 let has_index = digests.flatten().any(|digest| digest != self.digest.as_str());
-                self.access != Access::Anybody || (has_tag && has_index)
+                self.access != Access::Public || (has_tag && has_index)
             }
         }
     }
@@ -111,7 +111,8 @@ impl Record {
 pub(super) enum Access {
     /// The image was imported, or pulled without a login.
     #[default]
-    Anybody,
+    #[serde(rename = "anybody")]
+    Public,
     /// Fingerprints of logins.
     Logins(BTreeSet<String>),
 }
@@ -124,8 +125,8 @@ impl Access {
     /// Whether `self` allows every caller that `other` allows.
     pub(super) fn includes(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Anybody, _) => true,
-            (Self::Logins(_), Self::Anybody) => false,
+            (Self::Public, _) => true,
+            (Self::Logins(_), Self::Public) => false,
             (Self::Logins(logins), Self::Logins(other)) => other.is_subset(logins),
         }
     }
@@ -133,7 +134,7 @@ impl Access {
     fn merge(&mut self, other: &Self) {
         match (&mut *self, other) {
             (Self::Logins(logins), Self::Logins(other)) => logins.extend(other.iter().cloned()),
-            _ => *self = Self::Anybody,
+            _ => *self = Self::Public,
         }
     }
 }

@@ -115,6 +115,28 @@ impl Images {
         }
     }
 
+    /// Asks the registry which of the architectures of nodes the image runs on.
+    pub(crate) async fn architectures(
+        &self,
+        name: &Reference,
+        credentials: &[Credentials],
+    ) -> Result<Vec<String>, Error> {
+        let credentials = [credentials, &[self.options().registries.read_credentials()?]].concat();
+        let look_up = |repository: Arc<Repository>| async move {
+            let digest = repository.digest().await?;
+            let mut architectures = Vec::new();
+            for machine in Platform::supported() {
+                match resolve_for(machine.clone(), &repository, name, digest.clone()).await {
+                    Ok(_) => architectures.push(machine.architecture),
+                    Err(Error::NoSuchPlatform { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(architectures)
+        };
+        Box::pin(self.try_registries(name, &credentials, look_up)).await
+    }
+
     fn is_verified(&self, image: &Digest, name: &Reference, keys: &[String]) -> bool {
         let name = name.to_string();
         self.index().get(image).is_some_and(|record| {
@@ -192,7 +214,7 @@ impl Images {
         };
         let subject = Subject::Pulled {
             name: name.at(resolved.digest.clone()).to_string(),
-            is_private: record.access != Access::Anybody,
+            is_private: record.access != Access::Public,
         };
         let bytes = packed.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
         let is_large = bytes >= self.options().index_bytes_min / COMPRESSION_RATIO;
@@ -269,7 +291,7 @@ impl Images {
     pub(super) async fn granted_access(&self, repository: &Repository, target: &Digest) -> Access {
         match repository.login_used() {
             Some(login) if !repository.is_public(target).await => self.access(Some(login)),
-            _ => Access::Anybody,
+            _ => Access::Public,
         }
     }
 
@@ -338,7 +360,7 @@ impl Images {
 
     /// The access that is recorded for a caller with `login`.
     fn access(&self, login: Option<&Login>) -> Access {
-        login.map_or(Access::Anybody, |login| Access::for_login(self.index().fingerprint(login)))
+        login.map_or(Access::Public, |login| Access::for_login(self.index().fingerprint(login)))
     }
 }
 
@@ -368,9 +390,17 @@ fn logins(name: &Reference, registry: &str, credentials: &[Credentials]) -> Vec<
 pub(super) async fn resolve(
     repository: &Repository,
     name: &Reference,
+    digest: Digest,
+) -> Result<Resolved, Error> {
+    resolve_for(Platform::host(), repository, name, digest).await
+}
+
+async fn resolve_for(
+    machine: Platform,
+    repository: &Repository,
+    name: &Reference,
     mut digest: Digest,
 ) -> Result<Resolved, Error> {
-    let machine = Platform::host();
     let mut names = Vec::new();
     for _ in 0..=NESTING_MAX {
         let bytes = repository.manifest(&digest).await?;

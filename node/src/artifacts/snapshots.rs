@@ -233,7 +233,7 @@ impl Images {
             layers: blobs.iter().map(|blob| blob.name.clone()).collect(),
             size_bytes: content.layers.iter().map(snapshots::blob_bytes).sum(),
             last_used_s: self.now_s(),
-            access: Access::Anybody,
+            access: Access::Public,
             source: Source::Import,
             verified: Default::default(),
             snapshot: None,

@@ -5,7 +5,7 @@
 
 use bytes::BytesMut;
 
-use super::{Step, escape};
+use super::{ParseProgress, escape};
 use crate::proxy::{headers::may_upgrade_to, listener::HEADER_BYTES_MAX};
 
 const HTTP2_PREFACE_LINE: &[u8] = b"PRI * HTTP/2.0\r\n";
@@ -36,14 +36,18 @@ enum Body {
 
 impl Http1 {
     /// Moves one line from the input to the output.
-    pub(super) fn step(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Step {
+    pub(super) fn step(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> ParseProgress {
         let Some(end) = input[self.scanned..].iter().position(|byte| *byte == b'\n') else {
             self.scanned = input.len();
             // Pass binary or oversized input through, because hyper rejects it immediately. An
             // example is a TLS handshake on a plain HTTP port.
             let is_binary = input.first().is_some_and(|byte| *byte < b' ' && *byte != b'\r');
             let is_too_long = input.len() >= HEADER_BYTES_MAX as usize;
-            return if is_binary || is_too_long { Step::PASS_ALL } else { Step::Incomplete };
+            return if is_binary || is_too_long {
+                ParseProgress::PASS_ALL
+            } else {
+                ParseProgress::Incomplete
+            };
         };
         let line = input.split_to(std::mem::take(&mut self.scanned) + end + 1);
         let method_bytes = line.iter().position(|byte| *byte == b' ');
@@ -53,14 +57,14 @@ impl Http1 {
         } else {
             output.extend_from_slice(&line);
         }
-        self.advance(&line).unwrap_or(Step::PASS_ALL)
+        self.advance(&line).unwrap_or(ParseProgress::PASS_ALL)
     }
 
     /// Returns `None` if the next request cannot be found.
-    fn advance(&mut self, line: &[u8]) -> Option<Step> {
+    fn advance(&mut self, line: &[u8]) -> Option<ParseProgress> {
         let is_empty = matches!(line, b"\r\n" | b"\n");
         let (next, verbatim) = match self.next {
-            Line::Request if line == HTTP2_PREFACE_LINE => return Some(Step::Http2),
+            Line::Request if line == HTTP2_PREFACE_LINE => return Some(ParseProgress::Http2),
             Line::Request if is_empty => (Line::Request, 0),
             Line::Request => (Line::Header(Body::Length(0)), 0),
             Line::Header(Body::Length(length)) if is_empty => (Line::Request, length),
@@ -76,7 +80,7 @@ impl Http1 {
             Line::Trailer => (Line::Trailer, 0),
         };
         self.next = next;
-        Some(Step::Pass(verbatim))
+        Some(ParseProgress::Pass(verbatim))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{Step, hpack::Transcoder};
+use super::{ParseProgress, hpack::Transcoder};
 use crate::proxy::listener::HEADER_BYTES_MAX;
 
 /// The length of the connection preface after its first line.
@@ -43,19 +43,23 @@ struct Block {
 
 impl Http2 {
     /// Takes one frame from the input. Returns `None` for a connection error.
-    pub(super) fn step(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Option<Step> {
+    pub(super) fn step(
+        &mut self,
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+    ) -> Option<ParseProgress> {
         let Some(&[high, middle, low, kind, flags, stream @ ..]) =
             input.first_chunk::<FRAME_HEADER_BYTES>()
         else {
-            return Some(Step::Incomplete);
+            return Some(ParseProgress::Incomplete);
         };
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         if kind != HEADERS && self.partial.is_none() {
             output.extend_from_slice(&input.split_to(FRAME_HEADER_BYTES));
-            return Some(Step::Pass(length as u64));
+            return Some(ParseProgress::Pass(length as u64));
         }
         if input.len() < FRAME_HEADER_BYTES + length {
-            return (length <= FRAME_BYTES_MAX).then_some(Step::Incomplete);
+            return (length <= FRAME_BYTES_MAX).then_some(ParseProgress::Incomplete);
         }
         let frame = input.split_to(FRAME_HEADER_BYTES + length);
         let payload = &frame[FRAME_HEADER_BYTES..];
@@ -79,7 +83,7 @@ impl Http2 {
             let fields = self.transcoder.transcode(&block.fields)?;
             Block { fields, ..block }.write(output);
         }
-        Some(Step::Pass(0))
+        Some(ParseProgress::Pass(0))
     }
 }
 

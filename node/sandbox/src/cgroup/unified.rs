@@ -126,7 +126,9 @@ fn prepare(top: &Path, trial: &Path, requested: &[&str]) -> Result<(), SetupErro
         // A controller that fails for its own reasons does not affect the others. But if a process
         // has joined in the meantime, the kernel might accept the next controller, and then no
         // process could join the child cgroups.
-        if !matches!(step, Step::Enable(..)) || error.kind() == io::ErrorKind::ResourceBusy {
+        if !matches!(step, HierarchyChange::Enable(..))
+            || error.kind() == io::ErrorKind::ResourceBusy
+        {
             break;
         }
     }
@@ -188,7 +190,7 @@ fn is_monitor(pid: u32) -> bool {
 
 /// One change to the hierarchy.
 #[derive(Debug)]
-enum Step {
+enum HierarchyChange {
     /// Disables a controller for the children of this cgroup.
     Disable(PathBuf, String),
     Create(PathBuf),
@@ -199,7 +201,7 @@ enum Step {
 }
 
 /// Returns the steps that prepare the hierarchy, in the only order that the kernel accepts.
-fn steps(top: &Path, trial: &Path, state: &TopCgroup) -> Result<Vec<Step>, SetupError> {
+fn steps(top: &Path, trial: &Path, state: &TopCgroup) -> Result<Vec<HierarchyChange>, SetupError> {
     if !state.foreign.is_empty() {
         let pids: Vec<String> = state.foreign.iter().map(ToString::to_string).collect();
         return Err(SetupError::ForeignProcesses { group: top.to_owned(), pids: pids.join(", ") });
@@ -213,20 +215,22 @@ fn steps(top: &Path, trial: &Path, state: &TopCgroup) -> Result<Vec<Step>, Setup
             state
                 .enabled
                 .iter()
-                .map(|controller| Step::Disable(top.to_owned(), controller.clone())),
+                .map(|controller| HierarchyChange::Disable(top.to_owned(), controller.clone())),
         );
         steps.extend([
-            Step::Create(agent_cgroup.clone()),
-            Step::MoveAll(top.to_owned(), agent_cgroup),
+            HierarchyChange::Create(agent_cgroup.clone()),
+            HierarchyChange::MoveAll(top.to_owned(), agent_cgroup),
         ]);
     }
     for controller in &state.available {
-        steps.extend([top, trial].map(|group| Step::Enable(group.to_owned(), controller.clone())));
+        steps.extend(
+            [top, trial].map(|group| HierarchyChange::Enable(group.to_owned(), controller.clone())),
+        );
     }
     Ok(steps)
 }
 
-impl Step {
+impl HierarchyChange {
     fn apply(&self) -> io::Result<()> {
         match self {
             Self::Disable(group, controller) => {
@@ -239,7 +243,7 @@ impl Step {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for HierarchyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disable(group, controller) => {

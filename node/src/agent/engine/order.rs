@@ -168,17 +168,14 @@ fn indices(containers: &[OrderState], predicate: impl Fn(&OrderState) -> bool) -
 mod tests {
     use super::*;
 
-    /// Parses one word per container. The first letter is the role: `i` init, `s` sidecar, `m`
-    /// main, `e` ephemeral.
-    /// The second is the state: `.` waiting, `p` preparing, `t` starting, `r` running, `u`
-    /// running and up, `b` backing off, `d` done, `x` failed, `e` running and asked to stop.
+    /// Parses one `ROLE:STATE` for each container. `started` is running and past its startup probe.
     fn parse_states(words: &str) -> Vec<OrderState> {
         let parse = |word: &str| {
-            let (role, phase) = word.split_at(1);
+            let (role, phase) = word.split_once(':').unwrap();
             let role = match role {
-                "i" => Role::Init,
-                "e" => Role::Ephemeral,
-                "s" => Role::Sidecar,
+                "init" => Role::Init,
+                "ephemeral" => Role::Ephemeral,
+                "sidecar" => Role::Sidecar,
                 _ => Role::Main,
             };
             let in_phase = |phase| OrderState {
@@ -190,15 +187,15 @@ mod tests {
                 blocks_later: false,
             };
             match phase {
-                "." => in_phase(Phase::Waiting),
-                "p" => in_phase(Phase::Preparing),
-                "t" => in_phase(Phase::Starting),
-                "r" => in_phase(Phase::Running),
-                "u" => OrderState { has_started: true, ..in_phase(Phase::Running) },
-                "b" => OrderState { has_started: true, ..in_phase(Phase::BackingOff) },
-                "d" => in_phase(Phase::Ended),
-                "x" => OrderState { has_failed: true, ..in_phase(Phase::Ended) },
-                "e" => {
+                "waiting" => in_phase(Phase::Waiting),
+                "preparing" => in_phase(Phase::Preparing),
+                "starting" => in_phase(Phase::Starting),
+                "running" => in_phase(Phase::Running),
+                "started" => OrderState { has_started: true, ..in_phase(Phase::Running) },
+                "backoff" => OrderState { has_started: true, ..in_phase(Phase::BackingOff) },
+                "done" => in_phase(Phase::Ended),
+                "failed" => OrderState { has_failed: true, ..in_phase(Phase::Ended) },
+                "stopping" => {
                     OrderState { has_started: true, is_stopping: true, ..in_phase(Phase::Running) }
                 }
                 other => panic!("{other}"),
@@ -215,12 +212,12 @@ mod tests {
     #[test]
     fn an_ephemeral_container_neither_ends_nor_prolongs_its_pod() {
         for (states, expected) in [
-            ("mp e.", NextStep::Wait),
-            ("ir m. e.", NextStep::Start(vec![2])),
-            ("mb e.", NextStep::Start(vec![1])),
-            ("mu ex", NextStep::Wait),
-            ("md eu", NextStep::Stop(vec![1])),
-            ("md e.", NextStep::Finished),
+            ("main:preparing ephemeral:waiting", NextStep::Wait),
+            ("init:running main:waiting ephemeral:waiting", NextStep::Start(vec![2])),
+            ("main:backoff ephemeral:waiting", NextStep::Start(vec![1])),
+            ("main:started ephemeral:failed", NextStep::Wait),
+            ("main:done ephemeral:started", NextStep::Stop(vec![1])),
+            ("main:done ephemeral:waiting", NextStep::Finished),
         ] {
             assert_eq!(next(&parse_states(states), false), expected, "{states}");
         }
@@ -228,55 +225,67 @@ mod tests {
 
     #[test]
     fn init_containers_run_one_after_the_other_and_then_all_others() {
-        check("i. i. m. m.", &NextStep::Start(vec![0]));
-        check("ir i. m. m.", &NextStep::Wait);
-        check("ib i. m. m.", &NextStep::Wait);
-        check("id i. m. m.", &NextStep::Start(vec![1]));
-        check("id id m. m.", &NextStep::Start(vec![2, 3]));
-        check("id id mr mb", &NextStep::Wait);
-        check("m.", &NextStep::Start(vec![0]));
+        check("init:waiting init:waiting main:waiting main:waiting", &NextStep::Start(vec![0]));
+        check("init:running init:waiting main:waiting main:waiting", &NextStep::Wait);
+        check("init:backoff init:waiting main:waiting main:waiting", &NextStep::Wait);
+        check("init:done init:waiting main:waiting main:waiting", &NextStep::Start(vec![1]));
+        check("init:done init:done main:waiting main:waiting", &NextStep::Start(vec![2, 3]));
+        check("init:done init:done main:running main:backoff", &NextStep::Wait);
+        check("main:waiting", &NextStep::Start(vec![0]));
     }
 
     #[test]
     fn a_sidecar_must_start_before_the_next_container() {
-        check("s. i. m.", &NextStep::Start(vec![0]));
-        check("sr i. m.", &NextStep::Wait);
-        check("su i. m.", &NextStep::Start(vec![1]));
-        check("su id m.", &NextStep::Start(vec![2]));
+        check("sidecar:waiting init:waiting main:waiting", &NextStep::Start(vec![0]));
+        check("sidecar:running init:waiting main:waiting", &NextStep::Wait);
+        check("sidecar:started init:waiting main:waiting", &NextStep::Start(vec![1]));
+        check("sidecar:started init:done main:waiting", &NextStep::Start(vec![2]));
         // A sidecar that has been up once blocks nothing when it fails.
-        check("sb id m.", &NextStep::Start(vec![2]));
+        check("sidecar:backoff init:done main:waiting", &NextStep::Start(vec![2]));
     }
 
     #[test]
     fn sidecars_stop_last_and_in_reverse_order() {
-        check("su su mr md", &NextStep::Wait);
-        check("su su md mx", &NextStep::Stop(vec![1]));
-        check("su se md mx", &NextStep::Wait);
-        check("su sx md mx", &NextStep::Stop(vec![0]));
-        check("sd sx md mx", &NextStep::Finished);
-        check("st md", &NextStep::Wait);
+        check("sidecar:started sidecar:started main:running main:done", &NextStep::Wait);
+        check("sidecar:started sidecar:started main:done main:failed", &NextStep::Stop(vec![1]));
+        check("sidecar:started sidecar:stopping main:done main:failed", &NextStep::Wait);
+        check("sidecar:started sidecar:failed main:done main:failed", &NextStep::Stop(vec![0]));
+        check("sidecar:done sidecar:failed main:done main:failed", &NextStep::Finished);
+        check("sidecar:starting main:done", &NextStep::Wait);
     }
 
     #[test]
     fn nothing_starts_after_an_init_container_has_failed_permanently() {
-        check("su ix i. m.", &NextStep::Stop(vec![0]));
-        check("sx ix i. m.", &NextStep::Finished);
+        check("sidecar:started init:failed init:waiting main:waiting", &NextStep::Stop(vec![0]));
+        check("sidecar:failed init:failed init:waiting main:waiting", &NextStep::Finished);
     }
 
     #[test]
     fn a_container_not_started_by_the_previous_agent_is_started() {
-        check("id mu m.", &NextStep::Start(vec![2]));
-        check("i. mu", &NextStep::Wait);
+        check("init:done main:started main:waiting", &NextStep::Start(vec![2]));
+        check("init:waiting main:started", &NextStep::Wait);
     }
 
     #[test]
     fn a_terminating_pod_stops_its_sidecars_last() {
         let terminating = |words: &str| next(&parse_states(words), true);
-        assert_eq!(terminating("su mr mb m."), NextStep::Stop(vec![1, 2]));
-        assert_eq!(terminating("su me md m."), NextStep::Wait);
-        assert_eq!(terminating("su mx md m."), NextStep::Stop(vec![0]));
-        assert_eq!(terminating("sx mx md m."), NextStep::Finished);
-        assert_eq!(terminating("m."), NextStep::Finished);
+        assert_eq!(
+            terminating("sidecar:started main:running main:backoff main:waiting"),
+            NextStep::Stop(vec![1, 2])
+        );
+        assert_eq!(
+            terminating("sidecar:started main:stopping main:done main:waiting"),
+            NextStep::Wait
+        );
+        assert_eq!(
+            terminating("sidecar:started main:failed main:done main:waiting"),
+            NextStep::Stop(vec![0])
+        );
+        assert_eq!(
+            terminating("sidecar:failed main:failed main:done main:waiting"),
+            NextStep::Finished
+        );
+        assert_eq!(terminating("main:waiting"), NextStep::Finished);
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Images {
             (digest != image.digest && name.at(digest.clone()) == other).then_some(digest)
         });
         let needs_no_login =
-            self.index().get(&image.digest).is_some_and(|record| record.access == Access::Anybody);
+            self.index().get(&image.digest).is_some_and(|record| record.access == Access::Public);
         v1::PulledImage {
             digest: name.digest().or(index.as_ref()).unwrap_or(&image.digest).to_string(),
             public: needs_no_login && !image.is_imported,

@@ -126,7 +126,7 @@ impl Images {
             true => Subject::Imported { name: name.to_string(), digest: digest.clone() },
             false => Subject::Pulled {
                 name: name.at(digest.clone()).to_string(),
-                is_private: record.access != Access::Anybody,
+                is_private: record.access != Access::Public,
             },
         });
     }

@@ -203,7 +203,7 @@ impl Images {
                 resolved.configuration.diff_ids(&format!("the image {name}"), packed.len())?;
             let subject = Subject::Pulled {
                 name: name.at(resolved.digest).to_string(),
-                is_private: self.granted_access(&repository, &target).await != Access::Anybody,
+                is_private: self.granted_access(&repository, &target).await != Access::Public,
             };
             let location = Location::Registry(repository, packed);
             Ok((subject, Original { layers: layers.to_vec(), location }))

@@ -48,15 +48,15 @@ pub(crate) struct Membership {
 }
 
 /// The result of one step of a change.
-enum Step {
+enum ChangeProgress {
     /// The change is in progress, and waits for the described condition.
     Waiting(String),
     /// The change has finished, with its phase, a message and the id of the removed server.
     Finished(&'static str, String, Option<u64>),
 }
 
-fn waiting_for(condition: impl Into<String>) -> Result<Step, ChangeError> {
-    Ok(Step::Waiting(condition.into()))
+fn waiting_for(condition: impl Into<String>) -> Result<ChangeProgress, ChangeError> {
+    Ok(ChangeProgress::Waiting(condition.into()))
 }
 
 impl Membership {
@@ -111,7 +111,7 @@ impl Membership {
         }
     }
 
-    async fn step(&self, change: &MembershipChange) -> Result<Step, ChangeError> {
+    async fn step(&self, change: &MembershipChange) -> Result<ChangeProgress, ChangeError> {
         if change.phase == CANCELLING {
             return self.roll_back(change).await;
         }
@@ -152,7 +152,7 @@ impl Membership {
         if change.remove_id != 0 {
             self.handle.remove_learner(ServerId(change.remove_id)).await?;
         }
-        Ok(Step::Finished(
+        Ok(ChangeProgress::Finished(
             "Done",
             completion_message(change),
             (change.remove_id != 0).then_some(change.remove_id),
@@ -166,7 +166,7 @@ impl Membership {
         &self,
         new_voters: &BTreeSet<ServerId>,
         up_to_date: &BTreeSet<ServerId>,
-    ) -> Result<Step, ChangeError> {
+    ) -> Result<ChangeProgress, ChangeError> {
         let own_id = self.handle.server_id();
         let voters: BTreeSet<ServerId> = self.handle.status().voters.into_iter().collect();
         let eligible: BTreeSet<ServerId> =
@@ -189,7 +189,7 @@ impl Membership {
     }
 
     /// Performs one step of cancelling a change. The next reconcile continues from there.
-    async fn roll_back(&self, change: &MembershipChange) -> Result<Step, ChangeError> {
+    async fn roll_back(&self, change: &MembershipChange) -> Result<ChangeProgress, ChangeError> {
         let status = self.handle.status();
         let members: BTreeSet<ServerId> = status.members.iter().map(|member| member.id).collect();
         match next_rollback_step(
@@ -206,12 +206,12 @@ impl Membership {
                 self.handle.set_voters(old_voters).await?;
                 waiting_for("the previous voters to be restored")
             }
-            Rollback::Complete => Ok(Step::Finished(
+            Rollback::Complete => Ok(ChangeProgress::Finished(
                 "Done",
                 format!("the change had already completed: {}", completion_message(change)),
                 Some(change.remove_id),
             )),
-            Rollback::KeepVoter(id) => Ok(Step::Finished(
+            Rollback::KeepVoter(id) => Ok(ChangeProgress::Finished(
                 "Done",
                 format!("server {id} was already a voter, so it stays"),
                 None,
@@ -219,9 +219,9 @@ impl Membership {
             Rollback::RemoveLearner(id) => {
                 self.handle.remove_learner(id).await?;
                 let message = format!("server {id} is not added; its id is never used again");
-                Ok(Step::Finished(CANCELLED, message, Some(id.0)))
+                Ok(ChangeProgress::Finished(CANCELLED, message, Some(id.0)))
             }
-            Rollback::Nothing => Ok(Step::Finished(
+            Rollback::Nothing => Ok(ChangeProgress::Finished(
                 CANCELLED,
                 "cancelled before any server was removed".to_owned(),
                 None,
@@ -230,17 +230,21 @@ impl Membership {
     }
 
     /// Records the progress of the change, if it differs.
-    async fn record_progress(&self, change: &MembershipChange, step: Step) -> Result<(), Error> {
+    async fn record_progress(
+        &self,
+        change: &MembershipChange,
+        step: ChangeProgress,
+    ) -> Result<(), Error> {
         let now_ms = self.clock.unix_millis();
         self.edit(|spec| match &step {
-            Step::Waiting(message) => {
+            ChangeProgress::Waiting(message) => {
                 if let Some(current) =
                     spec.change.as_mut().filter(|current| current.number == change.number)
                 {
                     message.clone_into(&mut current.message);
                 }
             }
-            Step::Finished(phase, message, removed) => {
+            ChangeProgress::Finished(phase, message, removed) => {
                 if spec.change.as_ref().is_some_and(|current| current.number == change.number) {
                     finish(spec, phase, message, *removed, now_ms);
                 }
@@ -298,14 +302,14 @@ impl Controller for Membership {
         }
         let step = match self.step(&change).await {
             Ok(step) => step,
-            Err(ChangeError::Invalid(problem)) => Step::Finished("Failed", problem, None),
-            Err(error) => Step::Waiting(error.to_string()),
+            Err(ChangeError::Invalid(problem)) => ChangeProgress::Finished("Failed", problem, None),
+            Err(error) => ChangeProgress::Waiting(error.to_string()),
         };
         match &step {
-            Step::Waiting(message) => {
+            ChangeProgress::Waiting(message) => {
                 tracing::debug!(change = change.number, message, "membership change is waiting")
             }
-            Step::Finished(phase, message, _) => {
+            ChangeProgress::Finished(phase, message, _) => {
                 tracing::info!(change = change.number, phase, message, "members changed")
             }
         }

@@ -46,14 +46,14 @@ pub(crate) struct ClaimSnapshots {
 /// The writes of one reconciliation.
 #[derive(Default)]
 struct Plan {
-    steps: Vec<Step>,
+    steps: Vec<PlannedWrite>,
     /// What cannot be done for claims and pods, with the reason and the message.
     warnings: Vec<(Key, &'static str, String)>,
     /// Whether something waits for time to pass, or for a pod or node.
     needs_polling: bool,
 }
 
-struct Step {
+struct PlannedWrite {
     key: Key,
     write: Write,
     /// Recorded if the write succeeds.
@@ -62,7 +62,7 @@ struct Step {
 
 impl Plan {
     fn add(&mut self, key: &Key, write: Write) {
-        self.steps.push(Step { key: key.clone(), write, event: None });
+        self.steps.push(PlannedWrite { key: key.clone(), write, event: None });
     }
 
     fn warn(&mut self, record: &Record, reason: &'static str, message: String) {
@@ -79,7 +79,7 @@ impl Plan {
         let involved_object = reference(record);
         let event =
             NewEvent { involved_object, source: ClaimSnapshots::NAME, reason, message, event_type };
-        self.steps.push(Step { key: record.key.clone(), write, event: Some(event) });
+        self.steps.push(PlannedWrite { key: record.key.clone(), write, event: Some(event) });
     }
 
     fn create(&mut self, source: &Record, snapshot: StorageSnapshot) {
@@ -152,7 +152,7 @@ impl Controller for ClaimSnapshots {
         earlier.difference(&self.failing).for_each(|uid| self.failures.resolve(uid, Self::NAME));
         let writes = plan.steps.iter().map(|step| step.write.clone()).collect();
         let outcomes = self.leader.write(writes).await?;
-        for (outcome, Step { key, event, .. }) in outcomes.iter().zip(plan.steps) {
+        for (outcome, PlannedWrite { key, event, .. }) in outcomes.iter().zip(plan.steps) {
             match was_written(outcome, &key) {
                 Ok(true) => event.into_iter().for_each(|event| self.events.record(event)),
                 Ok(false) => {}

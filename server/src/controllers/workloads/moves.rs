@@ -28,7 +28,7 @@ pub(crate) use self::copies::has_own_copy;
 pub(super) use self::hibernation::hibernate_victim;
 pub(crate) use self::memory_pressure::MemoryPressure;
 pub(crate) use self::plan::obstacle as move_obstacle;
-use self::plan::{Note, Step};
+use self::plan::{MoveStep, Note};
 use super::{lifetimes::transfer_dependents, timers::Timers};
 use crate::{
     admission::Refusal,
@@ -140,17 +140,17 @@ impl Moves {
             .map_or(now_ms, |_| *self.idle_since_ms.entry(record.key.clone()).or_insert(now_ms));
         let mut step = restore::next_step(view, &self.scheduler, record, now_ms)
             .or_else(|| plan::next_step(view, record, idle_since_ms, now_ms))?;
-        if matches!(step, Step::ChooseTarget) {
+        if matches!(step, MoveStep::ChooseTarget) {
             // A move that cannot end must not pause the pod.
             step = match self.admission.create(view, restore::successor(view, pod, now_ms).into()) {
                 Err(refusal) => refused(record, &refusal, now_ms),
                 Ok(_) => match self.scheduler.with_state(view, |state| state.place_move(record)) {
                     Some(target) => plan::with_target(pod, target),
-                    None => Step::Wait(now_ms + RETRY_MS),
+                    None => MoveStep::Wait(now_ms + RETRY_MS),
                 },
             };
         }
-        if let Step::Replace { run_state, mut status, note } = step {
+        if let MoveStep::Replace { run_state, mut status, note } = step {
             status.hibernation = Some(restore::inherited_progress(view, pod));
             step = match self.admission.create(view, restore::successor(view, pod, now_ms).into()) {
                 Ok(create) => {
@@ -159,28 +159,28 @@ impl Moves {
                     writes
                         .extend(transfers.into_iter().map(|(_, write)| (write, Followup::Nothing)));
                     writes.push((write, Followup::Step(Arc::clone(record), note)));
-                    Step::Wait(now_ms + RETRY_MS)
+                    MoveStep::Wait(now_ms + RETRY_MS)
                 }
                 Err(refusal) => refused(record, &refusal, now_ms),
             };
         }
         match step {
-            Step::Wait(at_ms) => return Some(at_ms),
-            Step::Update(pod, note) => {
+            MoveStep::Wait(at_ms) => return Some(at_ms),
+            MoveStep::Update(pod, note) => {
                 writes
                     .push((Write::update(record, *pod), Followup::Step(Arc::clone(record), note)));
             }
-            Step::Create(snapshots) => {
+            MoveStep::Create(snapshots) => {
                 for mut snapshot in snapshots {
                     snapshot.metadata.get_or_insert_default().uid = Uid::random().to_string();
                     writes
                         .push((Write::create(snapshot), Followup::Step(Arc::clone(record), None)));
                 }
             }
-            Step::UpdateImage(write) => {
+            MoveStep::UpdateImage(write) => {
                 writes.push((*write, Followup::Step(Arc::clone(record), None)))
             }
-            Step::ChooseTarget | Step::Replace { .. } => {}
+            MoveStep::ChooseTarget | MoveStep::Replace { .. } => {}
         }
         Some(now_ms + RETRY_MS)
     }
@@ -219,7 +219,7 @@ impl Moves {
         };
         self.timers.set(&record.key, Some(now_ms + REJECTION_RETRY_MS));
         match plan::give_up(record.pod()?, &rejection.to_string())? {
-            Step::Update(pod, note) => {
+            MoveStep::Update(pod, note) => {
                 Some((Write::update(record, *pod), Followup::Step(Arc::clone(record), note)))
             }
             _ => None,
@@ -228,12 +228,12 @@ impl Moves {
 }
 
 /// Returns the step after admission has refused the pod's successor.
-fn refused(record: &Record, refusal: &Refusal, now_ms: u64) -> Step {
+fn refused(record: &Record, refusal: &Refusal, now_ms: u64) -> MoveStep {
     if let Refusal::WebhookPending { retry_after_ms, .. } = refusal {
-        return Step::Wait(now_ms + u64::from(*retry_after_ms));
+        return MoveStep::Wait(now_ms + u64::from(*retry_after_ms));
     }
     let step = record.pod().and_then(|pod| plan::give_up(pod, &refusal.to_string()));
-    step.unwrap_or(Step::Wait(now_ms + REJECTION_RETRY_MS))
+    step.unwrap_or(MoveStep::Wait(now_ms + REJECTION_RETRY_MS))
 }
 
 impl Controller for Moves {

@@ -152,14 +152,14 @@ impl<'a> Round<'a> {
 /// The writes and warnings of one reconciliation.
 #[derive(Default)]
 struct Plan {
-    steps: Vec<Step>,
+    steps: Vec<RecoveryWrites>,
     warnings: Vec<(Key, NewEvent)>,
     /// The claims that the step of their pod takes care of.
     claims_in_bucket: BTreeSet<Key>,
 }
 
 /// Writes that are committed in one entry.
-struct Step {
+struct RecoveryWrites {
     key: Key,
     writes: Vec<Write>,
     /// The reason and the message of the warning that is recorded if all writes succeed.
@@ -168,7 +168,7 @@ struct Step {
 
 impl Plan {
     fn add(&mut self, record: &Record, writes: Vec<Write>, event: Option<(&'static str, String)>) {
-        self.steps.push(Step { key: record.key.clone(), writes, event });
+        self.steps.push(RecoveryWrites { key: record.key.clone(), writes, event });
     }
 
     fn warn(&mut self, record: &Record, reason: &'static str, message: String) {
@@ -296,7 +296,7 @@ impl Recovery {
     }
 
     async fn carry_out(&mut self, mut plan: Plan) -> Result<(), Error> {
-        let operations = |step: &Step| -> Vec<_> {
+        let operations = |step: &RecoveryWrites| -> Vec<_> {
             step.writes.iter().map(|write| self.leader.operation(write.clone())).collect()
         };
         let groups: Vec<_> = plan.steps.iter().map(operations).collect();

@@ -53,14 +53,14 @@ pub(super) struct Plan {
     pub(super) from_template: Option<String>,
     from_image_registry: Value,
     force: Option<bool>,
-    steps: Vec<Step>,
+    steps: Vec<TemplateStep>,
     start_cmd: Option<String>,
     ready_cmd: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Step {
+struct TemplateStep {
     r#type: String,
     args: Vec<String>,
     files_hash: Option<String>,
@@ -206,7 +206,7 @@ impl Writer {
         self.line(format!("WORKDIR {}", literal(&self.defaults.resolve(""))));
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), Problem> {
+    fn step(&mut self, step: &TemplateStep) -> Result<(), Problem> {
         let arg = |index: usize| step.args.get(index).map_or("", String::as_str);
         match &*step.r#type {
             "RUN" => {

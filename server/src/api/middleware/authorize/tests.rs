@@ -68,6 +68,13 @@ struct Server {
     key: SigningKey,
 }
 
+#[derive(Clone, Copy)]
+enum Sender<'a> {
+    User(&'a str),
+    /// A caller without credentials, at this IPv4 address.
+    Anonymous([u8; 4]),
+}
+
 impl Server {
     fn new() -> Self {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -88,20 +95,19 @@ impl Server {
         }
     }
 
-    /// Sends a request as a named user (`Ok`), or unauthenticated from an address (`Err`).
     fn call(
         &self,
         method: &str,
-        caller: Result<&str, [u8; 4]>,
+        caller: Sender<'_>,
         message: Body,
     ) -> BoxFuture<'static, Response<Body>> {
         let mut request = Request::builder().uri(method).body(message).unwrap();
         match caller {
-            Ok(name) => {
+            Sender::User(name) => {
                 let token = format!("Bearer {}", self.token(name)).parse().unwrap();
                 request.headers_mut().insert(AUTHORIZATION, token);
             }
-            Err(address) => {
+            Sender::Anonymous(address) => {
                 let remote = (IpAddr::from(address), 1).into();
                 request.extensions_mut().insert(PeerInfo::new(remote, None));
             }
@@ -125,17 +131,17 @@ async fn a_caller_who_withholds_the_request_body_holds_no_slot() {
     let server = Server::new();
     let mut stalled = Vec::new();
     for number in 0..WRITES_IN_FLIGHT_MAX {
-        stalled.push(server.call(CREATE, Ok(["ann", "bob"][number % 2]), pending_body()));
+        stalled.push(server.call(CREATE, Sender::User(["ann", "bob"][number % 2]), pending_body()));
     }
     for _ in 0..NEWCOMERS_MAX {
-        stalled.push(server.call(LOGIN, Err([10, 0, 0, 1]), pending_body()));
+        stalled.push(server.call(LOGIN, Sender::Anonymous([10, 0, 0, 1]), pending_body()));
     }
     for call in &mut stalled {
         assert!(futures_util::poll!(call).is_pending());
     }
-    let response = server.call(CREATE, Ok("eve"), Body::default()).await;
+    let response = server.call(CREATE, Sender::User("eve"), Body::default()).await;
     assert_eq!(code_of(&response), Code::Ok, "another user's write gets a slot");
-    let response = server.call(LOGIN, Err([10, 0, 0, 1]), Body::default()).await;
+    let response = server.call(LOGIN, Sender::Anonymous([10, 0, 0, 1]), Body::default()).await;
     assert_eq!(code_of(&response), Code::Ok, "a login gets a slot");
 }
 
@@ -144,10 +150,11 @@ async fn health_watches_are_limited_for_each_address() {
     let server = Server::new();
     let mut watches = Vec::new();
     for _ in 0..HEALTH_CALLS_PER_SOURCE_MAX {
-        watches.push(server.call(HEALTH, Err([10, 0, 0, 1]), Body::default()).await);
+        watches.push(server.call(HEALTH, Sender::Anonymous([10, 0, 0, 1]), Body::default()).await);
     }
-    let watch_from =
-        async |address| code_of(&server.call(HEALTH, Err(address), Body::default()).await);
+    let watch_from = async |address| {
+        code_of(&server.call(HEALTH, Sender::Anonymous(address), Body::default()).await)
+    };
     assert!(watches.iter().all(|response| code_of(response) == Code::Ok));
     assert_eq!(watch_from([10, 0, 0, 1]).await, Code::ResourceExhausted);
     assert_eq!(watch_from([10, 0, 0, 2]).await, Code::Ok);
@@ -158,7 +165,8 @@ async fn health_watches_are_limited_for_each_address() {
 #[tokio::test]
 async fn streams_may_begin_without_a_message_up_to_the_limit_of_each_caller() {
     let server = Server::new();
-    let stream = |name| server.call("/boss.v1.Registry/WriteStream", Ok(name), pending_body());
+    let stream =
+        |name| server.call("/boss.v1.Registry/WriteStream", Sender::User(name), pending_body());
     let mut open: Vec<_> = (0..STREAMS_PER_SUBJECT_MAX).map(|_| stream("ann")).collect();
     for call in &mut open {
         assert!(
@@ -173,7 +181,7 @@ async fn streams_may_begin_without_a_message_up_to_the_limit_of_each_caller() {
 #[tokio::test]
 async fn a_caller_with_too_many_unread_responses_is_rejected_until_they_are_sent() {
     let server = Server::new();
-    let list = async |name| server.call(LIST, Ok(name), Body::default()).await;
+    let list = async |name| server.call(LIST, Sender::User(name), Body::default()).await;
     let mut unread = Vec::new();
     for _ in 0..UNREAD_BYTES_PER_SUBJECT_MAX / PAGE_BYTES {
         unread.push(list("ann").await);

@@ -233,7 +233,8 @@ pub(super) fn retention(view: &View, record: &Record, now_ms: u64) -> Retention 
             && Location::of(pod) == Location::Bucket
             && upload_id(pod) == id
             && !(is_failed && age_ms(snapshot, now_ms) >= UPLOAD_RETRY_MS);
-        // The claims of a pod in the bucket may wait for years, and polling them would add up.
+        // A pod in the bucket needs the copies of its claims until it wakes. They must not
+        // count as `NeededByClaim`, which is polled, because the pod may hibernate for years.
         let is_stored = hibernation::is_in_bucket(pod)
             && hibernation::last_move(pod).is_some_and(|progress| progress.id == id);
         is_uploading

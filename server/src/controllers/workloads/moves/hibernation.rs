@@ -17,7 +17,7 @@ use boss_raft::state::{Record, View};
 use super::{
     RETRY_MS,
     copies::{self, Copies, Progress, UPLOAD_RETRY_MS},
-    plan::{self, Note, Step, can_hibernate, with_run_state},
+    plan::{self, MoveStep, Note, can_hibernate, with_run_state},
 };
 use crate::controllers::leader::Write;
 
@@ -31,14 +31,14 @@ pub(super) fn next_step(
     record: &Record,
     idle_since_ms: u64,
     now_ms: u64,
-) -> Option<Step> {
+) -> Option<MoveStep> {
     let pod = record.pod().filter(|pod| PodPhase::of(pod) == PodPhase::Running)?;
     if let Some(message) = hibernation::checkpoint_failure(pod) {
         let note = Note::warning(
             Reason::CheckpointFailed.as_str(),
             format!("the pod was not hibernated, and keeps its processes: {message}"),
         );
-        return Some(Step::Update(Box::new(reverted(pod, message)), Some(note)));
+        return Some(MoveStep::Update(Box::new(reverted(pod, message)), Some(note)));
     }
     if hibernation::is_hibernated(pod) && Location::of(pod) == Location::Bucket {
         return upload(view, record, now_ms);
@@ -52,16 +52,16 @@ pub(super) fn next_step(
     let has_failed = hibernation::failure(pod).is_some();
     let at_ms = idle_since_ms + if has_failed { after_ms.max(IDLE_RETRY_MS) } else { after_ms };
     if at_ms > now_ms {
-        return Some(Step::Wait(at_ms));
+        return Some(MoveStep::Wait(at_ms));
     }
     if !is_supported(view, record) || is_reached_by_address(view, record) {
-        return Some(Step::Wait(now_ms + IDLE_RETRY_MS));
+        return Some(MoveStep::Wait(now_ms + IDLE_RETRY_MS));
     }
     let note = Note::normal(
         "Hibernating",
         "the pod is idle: any command, file operation or proxied request wakes it".to_owned(),
     );
-    Some(Step::Update(Box::new(hibernated_for(pod, Cause::Idle)), Some(note)))
+    Some(MoveStep::Update(Box::new(hibernated_for(pod, Cause::Idle)), Some(note)))
 }
 
 /// Returns the pod, hibernated without a request by its owner.
@@ -84,7 +84,7 @@ fn with_failure(mut pod: Pod, message: &str) -> Pod {
 }
 
 /// Stores a hibernated pod in the bucket, and then replaces it with a pod that has no node.
-fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
+fn upload(view: &View, record: &Record, now_ms: u64) -> Option<MoveStep> {
     let pod = record.pod()?;
     if let Some(owner) = pod_restart::workload(pod) {
         return report_upload_failure(
@@ -103,9 +103,9 @@ fn upload(view: &View, record: &Record, now_ms: u64) -> Option<Step> {
         ..PodMove::default()
     };
     let copies = Copies::last(view, record, &progress);
-    let retry = Step::Wait(now_ms + UPLOAD_RETRY_MS);
+    let retry = MoveStep::Wait(now_ms + UPLOAD_RETRY_MS);
     Some(match copies.progress(view, now_ms) {
-        Progress::Missing(snapshots) => Step::Create(snapshots),
+        Progress::Missing(snapshots) => MoveStep::Create(snapshots),
         Progress::Pending => retry,
         Progress::Failed(problem) => report_upload_failure(pod, &problem).unwrap_or(retry),
         Progress::Ready => {
@@ -133,7 +133,7 @@ fn upload_image(
     pod: &Record,
     name: &str,
     now_ms: u64,
-) -> Result<Option<Step>, String> {
+) -> Result<Option<MoveStep>, String> {
     let (record, snapshot) = crate::uses::base_snapshot(view, pod, name)
         .and_then(|record| Some((record, PodSnapshot::from_object(&record.object)?)))
         .ok_or_else(|| format!("snapshot {name}, which it started from, was deleted or is newer than the pod: use the location Node"))?;
@@ -148,24 +148,24 @@ fn upload_image(
         Ok(SnapshotLocation::Bucket) if status.reason.starts_with("Bucket") => {
             Err(format!("cannot upload snapshot {name}: {}", status.message))
         }
-        Ok(SnapshotLocation::Bucket) => Ok(Some(Step::Wait(now_ms + RETRY_MS))),
+        Ok(SnapshotLocation::Bucket) => Ok(Some(MoveStep::Wait(now_ms + RETRY_MS))),
         Ok(SnapshotLocation::Peers) => Err(format!(
             "it started from snapshot {name}, whose location is Peers: change that to Bucket"
         )),
         Err(_unset) => {
             *location = SnapshotLocation::Bucket.to_string();
-            Ok(Some(Step::UpdateImage(Box::new(Write::update(record, snapshot)))))
+            Ok(Some(MoveStep::UpdateImage(Box::new(Write::update(record, snapshot)))))
         }
     }
 }
 
 /// Records why a hibernated pod stays on its node, unless the pod says so already.
-pub(super) fn report_upload_failure(pod: &Pod, problem: &str) -> Option<Step> {
+pub(super) fn report_upload_failure(pod: &Pod, problem: &str) -> Option<MoveStep> {
     let reported = with_failure(pod.clone(), problem);
     let note =
         Note::warning("UploadFailed", format!("the pod stays hibernated on its node: {problem}"));
     (hibernation::is_hibernated(pod) && reported != *pod)
-        .then(|| Step::Update(Box::new(reported), Some(note)))
+        .then(|| MoveStep::Update(Box::new(reported), Some(note)))
 }
 
 pub(super) fn is_supported(view: &View, record: &Record) -> bool {

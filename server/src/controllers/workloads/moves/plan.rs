@@ -33,7 +33,7 @@ const ID_BYTES_MAX: usize = 64;
 const CONTAINER_PROVIDER: &str = "container";
 
 /// What the controller does next for a pod.
-pub(super) enum Step {
+pub(super) enum MoveStep {
     /// Nothing before this time.
     Wait(u64),
     /// Write the pod's metadata, its spec and `status.lastMove`.
@@ -74,7 +74,7 @@ pub(super) fn next_step(
     record: &Record,
     idle_since_ms: u64,
     now_ms: u64,
-) -> Option<Step> {
+) -> Option<MoveStep> {
     let pod = record.pod()?;
     let Some((progress, phase)) = state::active_move(pod) else {
         return start(pod).or_else(|| hibernation::next_step(view, record, idle_since_ms, now_ms));
@@ -85,19 +85,19 @@ pub(super) fn next_step(
     let step = match phase {
         MovePhase::Pending => match obstacle(view, record, progress) {
             Some(problem) => Some(fail(pod, "CannotMove", problem)),
-            None => Some(Step::ChooseTarget),
+            None => Some(MoveStep::ChooseTarget),
         },
         MovePhase::Copying => copy_ahead(view, record, progress, now_ms),
         MovePhase::Transferring => transfer(view, record, progress, now_ms),
         MovePhase::Restoring => return finish(pod, progress),
         MovePhase::Succeeded | MovePhase::Failed => return None,
     };
-    Some(step.unwrap_or(Step::Wait(now_ms + RETRY_MS)))
+    Some(step.unwrap_or(MoveStep::Wait(now_ms + RETRY_MS)))
 }
 
 /// Ends an automatic move of a pod that relies on inode numbers. Only its checkpoint shows that for
 /// certain, so the pod is hibernated by now, and it stays so.
-fn keep_inodes(pod: &Pod, progress: &PodMove, phase: MovePhase) -> Option<Step> {
+fn keep_inodes(pod: &Pod, progress: &PodMove, phase: MovePhase) -> Option<MoveStep> {
     let is_wake = !progress.paused && progress.run_state == RunState::Running.as_str();
     let is_returning = !progress.reason.is_empty();
     if phase == MovePhase::Restoring || is_returning || !(is_wake || is_automatic(progress)) {
@@ -127,7 +127,7 @@ pub(super) fn is_stopped(pod: &Pod) -> bool {
 }
 
 /// Turns a request into a move.
-fn start(pod: &Pod) -> Option<Step> {
+fn start(pod: &Pod) -> Option<MoveStep> {
     let request = state::annotation(pod, MOVE_REQUEST)?;
     let (id, target) = request.split_once('/').unwrap_or((request, ""));
     let mut pod = pod.clone();
@@ -239,7 +239,7 @@ fn unready_node(view: &View, progress: &PodMove) -> Option<String> {
 }
 
 /// Continues a pending move with the scheduler's answer.
-pub(super) fn with_target(pod: &Pod, target: Result<NodeName, String>) -> Step {
+pub(super) fn with_target(pod: &Pod, target: Result<NodeName, String>) -> MoveStep {
     match target {
         Ok(target) => {
             let progress = state::last_move(pod).cloned().unwrap_or_default();
@@ -252,7 +252,7 @@ pub(super) fn with_target(pod: &Pod, target: Result<NodeName, String>) -> Step {
 }
 
 /// Copies the files while the pod runs, and then hibernates it.
-fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Option<Step> {
+fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Option<MoveStep> {
     let pod = record.pod()?;
     if let Some(problem) = unready_node(view, progress) {
         return Some(fail(pod, "NodeNotReady", problem));
@@ -274,7 +274,7 @@ fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> 
         Copies::ahead(view, record, &progress).progress(view, now_ms)
     };
     match copied {
-        Progress::Missing(snapshots) => Some(Step::Create(snapshots)),
+        Progress::Missing(snapshots) => Some(MoveStep::Create(snapshots)),
         Progress::Pending => None,
         Progress::Failed(problem) => Some(fail(pod, "TransferFailed", problem)),
         Progress::Ready => {
@@ -291,7 +291,7 @@ fn copy_ahead(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> 
 }
 
 /// Copies the checkpoint and the last changes, and then replaces the pod.
-fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Option<Step> {
+fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Option<MoveStep> {
     let pod = record.pod()?;
     if !state::is_requested(pod) || PodPhase::of(pod).is_terminal() {
         return Some(fail(
@@ -324,7 +324,7 @@ fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Op
             return Some(replace(pod, &copies, progress, note));
         }
         Some(Progress::Failed(problem)) => return Some(fail(pod, "TransferFailed", problem)),
-        Some(Progress::Missing(snapshots)) => Some(Step::Create(snapshots)),
+        Some(Progress::Missing(snapshots)) => Some(MoveStep::Create(snapshots)),
         Some(Progress::Pending) | None => None,
     };
     unready_node(view, progress).map(|problem| fail(pod, "NodeNotReady", problem)).or(waiting)
@@ -336,7 +336,7 @@ pub(super) fn replace(
     copies: &Copies,
     mut progress: PodMove,
     note: Option<Note>,
-) -> Step {
+) -> MoveStep {
     if progress.reason.is_empty() {
         progress.message = inode_warning(pod).unwrap_or_default();
     }
@@ -350,12 +350,12 @@ pub(super) fn replace(
         last_move: Some(PodMove { claims: copies.of_claims(), ..progress }),
         ..PodStatus::default()
     };
-    Step::Replace { run_state, status: Box::new(status), note }
+    MoveStep::Replace { run_state, status: Box::new(status), note }
 }
 
 /// Ends the move once the successor is there. If the target cannot restore it, for example with
 /// another CPU or without the image, the checkpoint goes back to the source.
-fn finish(pod: &Pod, progress: &PodMove) -> Option<Step> {
+fn finish(pod: &Pod, progress: &PodMove) -> Option<MoveStep> {
     let PodMove { source_node, target_node, .. } = progress;
     let has_returned = !progress.reason.is_empty();
     let start_failure = pod.status.as_ref().filter(|status| {
@@ -419,7 +419,7 @@ fn finish(pod: &Pod, progress: &PodMove) -> Option<Step> {
 }
 
 /// Returns the step after a write for the pod was refused.
-pub(super) fn give_up(pod: &Pod, problem: &str) -> Option<Step> {
+pub(super) fn give_up(pod: &Pod, problem: &str) -> Option<MoveStep> {
     match state::active_move(pod) {
         Some(_) => Some(fail(pod, "Rejected", problem.to_owned())),
         None => hibernation::report_upload_failure(pod, problem),
@@ -427,7 +427,7 @@ pub(super) fn give_up(pod: &Pod, problem: &str) -> Option<Step> {
 }
 
 /// Ends the move, and wakes the pod if the move has hibernated it.
-fn fail(pod: &Pod, reason: &str, message: String) -> Step {
+fn fail(pod: &Pod, reason: &str, message: String) -> MoveStep {
     let pod = match state::lasting_run_state(pod) {
         Some(run_state) if Some(run_state) != state::run_state(pod) => {
             with_run_state(pod, run_state)
@@ -444,10 +444,10 @@ fn fail(pod: &Pod, reason: &str, message: String) -> Step {
     )
 }
 
-fn enter(mut pod: Pod, progress: PodMove, phase: MovePhase, note: Option<Note>) -> Step {
+fn enter(mut pod: Pod, progress: PodMove, phase: MovePhase, note: Option<Note>) -> MoveStep {
     pod.status.get_or_insert_default().last_move =
         Some(PodMove { phase: phase.to_string(), ..progress });
-    Step::Update(Box::new(pod), note)
+    MoveStep::Update(Box::new(pod), note)
 }
 
 pub(super) fn with_run_state(pod: &Pod, run_state: RunState) -> Pod {

@@ -7,12 +7,13 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     references,
+    snapshots::requirements::{ARCHITECTURE, property},
     v1::{Pod, PodHibernationStatus, PodMove, PodSpec},
 };
 use boss_raft::state::{Record, View};
 
-use super::plan::{self, Note, Step};
-use crate::scheduler::{place_on_create::PlaceOnCreate, restore};
+use super::plan::{self, MoveStep, Note};
+use crate::scheduler::{architectures, place_on_create::PlaceOnCreate, restore};
 
 /// The interval at which a node is sought for a pod that its own cannot restore.
 const SEARCH_INTERVAL_MS: u64 = 2_000;
@@ -31,8 +32,13 @@ pub(super) fn inherited_progress(view: &View, old: &Pod) -> PodHibernationStatus
     let node = view.get(&Key::cluster(Kind::Node, name)).and_then(|record| record.node());
     let tried_nodes = restore::has_inherited_checkpoint(old)
         .then(|| hibernation::progress(old).tried_nodes.clone());
+    let mut restore_requirements = restore::of_pod(old, node);
+    if restore_requirements.is_empty() {
+        let architecture = architectures::of_files(old, node);
+        restore_requirements.extend(architecture.map(|name| property(ARCHITECTURE, name)));
+    }
     PodHibernationStatus {
-        restore_requirements: restore::of_pod(old, node),
+        restore_requirements,
         tried_nodes: tried_nodes.unwrap_or_default(),
         images: crate::uses::pinned_images(old),
         ..PodHibernationStatus::default()
@@ -45,7 +51,7 @@ pub(super) fn next_step(
     scheduler: &PlaceOnCreate,
     record: &Record,
     now_ms: u64,
-) -> Option<Step> {
+) -> Option<MoveStep> {
     let pod = record.pod()?;
     match hibernation::active_move(pod) {
         None => try_another_node(view, scheduler, record, now_ms),
@@ -98,7 +104,7 @@ fn try_another_node(
     scheduler: &PlaceOnCreate,
     record: &Record,
     now_ms: u64,
-) -> Option<Step> {
+) -> Option<MoveStep> {
     let pod = record.pod().filter(|pod| restore::needs_another_node(pod))?;
     let spec = pod.spec.as_ref()?;
     let is_being_restored = |name: &str| {
@@ -110,7 +116,7 @@ fn try_another_node(
     } else {
         scheduler.with_state(view, |state| state.find_fallback(record)).flatten()
     };
-    let Some(target) = target else { return Some(Step::Wait(now_ms + SEARCH_INTERVAL_MS)) };
+    let Some(target) = target else { return Some(MoveStep::Wait(now_ms + SEARCH_INTERVAL_MS)) };
     let message = format!(
         "node {} cannot restore the pod, so it moves to node {target}: {}",
         spec.node_name,
@@ -130,5 +136,5 @@ fn try_another_node(
         target_node: target.to_string(),
         ..PodMove::default()
     });
-    Some(Step::Update(Box::new(moving), Some(Note::warning("Rescheduling", message))))
+    Some(MoveStep::Update(Box::new(moving), Some(Note::warning("Rescheduling", message))))
 }

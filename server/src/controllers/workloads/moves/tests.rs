@@ -11,7 +11,7 @@ use boss_raft::state::{Outcome, feasible::is_halted};
 
 use super::{
     copies::{self, Retention},
-    plan::{self, Step},
+    plan::{self, MoveStep},
 };
 use crate::controllers::{
     leader::Write,
@@ -54,28 +54,28 @@ fn settle(cluster: &mut TestCluster) {
         let pod = record.pod().unwrap();
         let now_ms = cluster.clock.unix_millis();
         let step = match plan::next_step(&view, &record, now_ms, now_ms) {
-            Some(Step::ChooseTarget) => Some(plan::with_target(pod, Ok(NodeName::new("b")))),
+            Some(MoveStep::ChooseTarget) => Some(plan::with_target(pod, Ok(NodeName::new("b")))),
             step => step,
         };
         match step {
-            Some(Step::Update(pod, _)) => {
+            Some(MoveStep::Update(pod, _)) => {
                 drop(cluster.commit(Write::update(&record, *pod)).unwrap())
             }
-            Some(Step::Create(snapshots)) => {
+            Some(MoveStep::Create(snapshots)) => {
                 for mut snapshot in snapshots {
                     snapshot.metadata.as_mut().unwrap().uid = Uid::random().to_string();
                     cluster.commit(Write::create(snapshot)).unwrap();
                 }
             }
-            Some(Step::Replace { run_state, status, .. }) => {
+            Some(MoveStep::Replace { run_state, status, .. }) => {
                 let create =
                     cluster.admission.create(&view, plan::successor(pod, now_ms).into()).unwrap();
                 let outcome = cluster
                     .commit(create.with_state(&run_state, *status).replace_if_unchanged(&record));
                 assert!(matches!(outcome, Err(Outcome::Txn { .. })), "{outcome:?}");
             }
-            Some(Step::UpdateImage(write)) => drop(cluster.commit(*write).unwrap()),
-            Some(Step::Wait(_) | Step::ChooseTarget) | None => return,
+            Some(MoveStep::UpdateImage(write)) => drop(cluster.commit(*write).unwrap()),
+            Some(MoveStep::Wait(_) | MoveStep::ChooseTarget) | None => return,
         }
     }
 }

@@ -10,8 +10,9 @@ use boss_proto::{kind::Kind, snapshots::Phase};
 use super::stored::Placement;
 
 /// A registered node.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct SnapshotNode {
+    pub(super) architecture: Option<String>,
     pub(super) is_ready: bool,
     /// Whether the node can get new copies of PodSnapshots.
     pub(super) accepts_layers: bool,
@@ -37,19 +38,25 @@ pub(super) struct Policy<'a> {
     pub(super) replicas: usize,
     /// Snapshots with the same seed get the same nodes.
     pub(super) seed: &'a str,
+    /// The architecture of a PodSnapshot. Other nodes refuse it.
+    pub(super) architecture: Option<&'a str>,
 }
 
 /// Updates the status and returns the nodes to send a store request to.
 pub(super) fn plan(
-    Policy { kind, replicas, seed }: Policy<'_>,
+    Policy { kind, replicas, seed, architecture }: Policy<'_>,
     status: &mut Placement,
     nodes: &BTreeMap<String, SnapshotNode>,
     reports: &NodeReports,
 ) -> Vec<String> {
     let is_ready = |name: &String| nodes.get(name).is_some_and(|node| node.is_ready);
-    // With one copy, a scheduled StorageSnapshot would displace the earlier ones that have two. So
-    // a cordoned node gets a copy if no other node can.
-    let accepts_copies = |node: &SnapshotNode| node.accepts_layers || kind == Kind::StorageSnapshot;
+    // A schedule keeps only its newest StorageSnapshots, so new ones with one copy would replace
+    // older ones with two. To prevent that, a cordoned node gets a copy if no other node can.
+    let accepts_copies = |node: &SnapshotNode| {
+        let both = architecture.zip(node.architecture.as_deref());
+        let is_compatible = both.is_none_or(|(required, actual)| required == actual);
+        (node.accepts_layers && is_compatible) || kind == Kind::StorageSnapshot
+    };
     let was_acknowledged = status.phase == Phase::Ready.as_str();
     status.nodes.retain(|name| !reports.missing.contains(name));
     let (stored, mut pending): (Vec<_>, Vec<_>) = std::mem::take(&mut status.pending_nodes)
@@ -145,17 +152,27 @@ mod tests {
         let node = |letter: char| SnapshotNode {
             is_ready: letter.is_lowercase(),
             accepts_layers: true,
-            is_cordoned: false,
+            ..SnapshotNode::default()
         };
         letters.chars().map(|letter| (letter.to_lowercase().to_string(), node(letter))).collect()
     }
 
     fn policy(replicas: usize) -> Policy<'static> {
-        Policy { kind: Kind::PodSnapshot, replicas, seed: "uid" }
+        Policy { kind: Kind::PodSnapshot, replicas, seed: "uid", architecture: Some("amd64") }
     }
 
     fn node_names<T: FromIterator<String>>(letters: &str) -> T {
         letters.chars().map(String::from).collect()
+    }
+
+    #[test]
+    fn a_snapshot_does_not_wait_for_a_copy_on_another_architecture() {
+        let mut nodes = nodes("ab");
+        nodes.get_mut("b").unwrap().architecture = Some("arm64".to_owned());
+        let mut status = Placement { nodes: node_names("a"), ..Placement::default() };
+        let reports = NodeReports { stored: node_names("a"), ..NodeReports::default() };
+        assert!(plan(policy(2), &mut status, &nodes, &reports).is_empty());
+        assert_eq!(status.phase(), Phase::Ready);
     }
 
     #[test]
@@ -242,7 +259,7 @@ mod tests {
         let mut all = nodes("ab");
         all.insert(
             "a".to_owned(),
-            SnapshotNode { is_ready: true, accepts_layers: false, is_cordoned: true },
+            SnapshotNode { is_ready: true, is_cordoned: true, ..SnapshotNode::default() },
         );
         for (replicas, expected_nodes) in [(1, "b"), (2, "ba")] {
             let phase = Phase::Ready.to_string();
