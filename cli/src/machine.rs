@@ -5,7 +5,9 @@ pub mod services;
 pub mod setup;
 
 use std::{
-    env, fs, io,
+    env,
+    ffi::OsString,
+    fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
@@ -148,6 +150,14 @@ impl Machine {
             .flat_map(|certificate| certificate.uris)
             .find_map(|uri| Some(uri.strip_prefix("boss://")?.split_once('/')?.0.to_owned()))
     }
+}
+
+/// Returns the `PATH` for a server or an agent, so that it finds the programs that `doctor` finds.
+pub(crate) fn service_path() -> OsString {
+    let mut path =
+        env::var_os("PATH").filter(|path| !path.is_empty()).unwrap_or("/usr/bin:/bin".into());
+    path.push(format!(":{}", SYSTEM_PATH.join(":")));
+    path
 }
 
 /// Finds an executable next to this one, or else in the `PATH`.

@@ -76,6 +76,7 @@ impl<'a> Services<'a> {
             return Ok(());
         }
         let mut command = Command::new(binary_path(service)?);
+        command.env("PATH", super::service_path());
         command.arg("--config").arg(self.machine.config_file(service)).current_dir("/");
         if service == Service::Server && setup::is_initializing(self.machine) {
             command.arg("--initialize");

@@ -7,7 +7,7 @@ use boss_client::{
     Sandbox,
     sandbox::{Error, Progress},
 };
-use boss_proto::{intent::PodPhase, v1};
+use boss_proto::{containers, intent::PodPhase, v1};
 
 use super::ports;
 use crate::{
@@ -23,6 +23,8 @@ use crate::{
 
 /// How long to wait for a deleted pod to disappear.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for the status of a pod whose program has exited.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The signal for a program whose output is no longer read.
 const SIGPIPE: u8 = 13;
 
@@ -70,6 +72,7 @@ impl<'a> NewPod<'a> {
         };
         let exit = lifetime::explain_exit(&self.sandbox, attach::exit_from_status(&status)).await;
         if self.args.rm || self.args.lifetime.lease.is_some() {
+            self.wait_for_final_status().await;
             self.remove().await;
         } else if self.args.restart != "no" {
             terminal::note(&format!(
@@ -77,6 +80,19 @@ impl<'a> NewPod<'a> {
             ));
         }
         Ok(exit)
+    }
+
+    /// Waits until the node has reported the exit. It reports nothing after a deletion, so the
+    /// sandbox's record would lack the exit code.
+    async fn wait_for_final_status(&self) {
+        let Some(created) = self.sandbox.origin().filter(|_| self.args.restart == "no") else {
+            return;
+        };
+        let has_exited = |pod: &v1::Pod| {
+            containers::default_status(pod)?.state.as_ref()?.terminated.as_ref().map(|_| ())
+        };
+        let reported = Box::pin(self.sandbox.watch_until(created, has_exited));
+        let _ = tokio::time::timeout(STATUS_TIMEOUT, reported).await;
     }
 
     /// Terminates the program with SIGPIPE, as happens in a shell pipeline that ends in `head`.
@@ -115,7 +131,12 @@ impl<'a> NewPod<'a> {
                 self.remove().await;
                 let action = format!("cannot run {}", self.args.image_and_command.join(" "));
                 let exit = Exit::Program(cause.exit_code.unwrap_or(NOT_RUN));
-                Err(Failure::new(exit, action, output::clean(&cause.message)))
+                let mut failure = Failure::new(exit, action, output::clean(&cause.message));
+                if cause.message.starts_with("no provider for") {
+                    failure.hint =
+                        Some("bossctl doctor cluster, to see what the nodes lack".into());
+                }
+                Err(failure)
             }
             Err(error @ Error::Api(boss_client::Error::Overloaded(_))) => {
                 Err(Failure::from_sandbox(format!("cannot run pods/{name}"), &error))
