@@ -17,6 +17,7 @@ pub(crate) mod file;
 mod frequent;
 pub(crate) mod gc;
 mod help;
+pub(crate) mod history;
 mod image;
 mod label;
 mod lifetime;
@@ -191,6 +192,8 @@ pub enum Command {
     Usage(usage::Usage),
     /// Show what takes disk space on nodes, and how to free it
     Df(usage::Df),
+    /// Show what happened to the sandboxes of the last seven days, including deleted ones
+    History(history::History),
     /// Alias for `top pods`
     #[command(hide = true)]
     Stats(TopPods),
@@ -258,7 +261,7 @@ pub enum Command {
     File(file::File),
     /// Copy files and directories to and from a pod
     Cp(cp::Cp),
-    /// Forward local ports to a pod, workload or Service
+    /// Forward ports to a pod, workload or Service, or back
     PortForward(cp::PortForward),
     /// Print a signed link to an HTTP port of a pod or Service
     Url(url::Url),
@@ -269,9 +272,11 @@ pub enum Command {
     /// Run an MCP server on standard input and output that gives an AI agent sandboxes as tools
     Mcp(mcp::Mcp),
     /// Run a local command while holding a Lease, and exit with its exit code
+    #[cfg(target_os = "linux")]
     Lock(Lock),
     /// Internal wrapper through which `lock` starts its command
     #[command(hide = true)]
+    #[cfg(target_os = "linux")]
     LockGuard(LockGuard),
     /// List recent events
     Events(Events),
@@ -346,6 +351,7 @@ pub enum Command {
         subcommand,
         after_help = "With BOSS_AUTO_START=1, commands such as run, ps and serve start this cluster on demand."
     )]
+    #[cfg(target_os = "linux")]
     Dev(Dev),
     /// Show the documentation of a kind or a field
     Explain(Explain),
@@ -397,6 +403,7 @@ impl Command {
                 | Self::Top(_)
                 | Self::Usage(_)
                 | Self::Df(_)
+                | Self::History(_)
                 | Self::Stats(_)
                 | Self::Inspect(_)
                 | Self::Events(_)

@@ -27,6 +27,7 @@ mod create;
 mod create_workload;
 mod delete;
 mod describe;
+#[cfg(target_os = "linux")]
 mod dev;
 mod df;
 mod diff;
@@ -41,6 +42,7 @@ mod expose;
 mod file;
 mod gc;
 mod get;
+mod history;
 mod id_prefix;
 mod image;
 mod joining;
@@ -49,6 +51,7 @@ mod kill;
 mod kubeconfig;
 mod label;
 mod lifetime;
+#[cfg(target_os = "linux")]
 mod lock;
 mod login;
 mod logs;
@@ -102,15 +105,19 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if !cli.command.is_read_only() {
         session::reject_blank_namespace(&cli.global)?;
     }
-    dev::auto_start::run(&cli)?;
+    #[cfg(target_os = "linux")]
+    {
+        dev::auto_start::run(&cli)?;
+        if matches!(cli.command, Command::Dev(_) | Command::Lock(_)) {
+            return Box::pin(dispatch(cli)).await.map(terminal::exit);
+        }
+    }
     if cli.command.stays_attached()
         || matches!(
             cli.command,
-            Command::Dev(_)
-                | Command::Bench(_)
+            Command::Bench(_)
                 | Command::Build(_)
                 | Command::Verify(_)
-                | Command::Lock(_)
                 | Command::Mcp(_)
                 | Command::Ssh(_)
         )
@@ -166,6 +173,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Attach(args) => attach::run(args, &Session::open(global)?).await,
         Command::Kill(args) => kill::run(&args, &Session::open(global)?).await,
         Command::Top(args) => top::run(&args, &Session::open(global)?).await,
+        Command::History(args) => history::run(&args, &Session::open(global)?).await,
         Command::Df(args) => df::run(&args, global, &Session::open(global)?).await,
         Command::Usage(args) => usage::run(&args, &Session::open(global)?).await,
         Command::Stats(args) => top::pods(&args, &Session::open(global)?).await,
@@ -233,13 +241,15 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Commands(args) => Box::pin(command::run(args, &Session::open(global)?)).await,
         Command::File(args) => file::run(&args, &Session::open(global)?).await,
         Command::Cp(args) => cp::run(args, &Session::open(global)?).await,
-        Command::PortForward(args) => port_forward::run(args, &Session::open(global)?).await,
+        Command::PortForward(args) => port_forward::run(args, global).await,
         Command::Serve(args) => Box::pin(serve::run(args, &Session::open(global)?)).await,
         Command::Ui(args) => Box::pin(ui::run(&args, &Session::open(global)?)).await,
         Command::Url(args) => url::run(&args, &Session::open(global)?).await,
         Command::Ssh(args) => Box::pin(ssh::run(args, global)).await,
         Command::Mcp(args) => Box::pin(mcp::run(&args, &Session::open(global)?)).await,
+        #[cfg(target_os = "linux")]
         Command::Lock(args) => lock::run(args, &Session::open(global)?).await,
+        #[cfg(target_os = "linux")]
         Command::LockGuard(args) => lock::guard::run(args).await,
         Command::Events(args) => events::run(&args, &Session::open(global)?).await,
         Command::Cluster(args) => cluster::run(args, global).await,
@@ -264,6 +274,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Policy(args) => policy::run(args),
         Command::Context(args) => context::run(args, global),
         Command::Doctor(args) => Box::pin(doctor::run(&args, global)).await,
+        #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(args, global).await,
         Command::Completion { shell } => Ok(completion(shell)),
         Command::Version { client } => version::run(client, global).await,

@@ -77,7 +77,14 @@ impl Client {
         &self,
         start: v1::PortForwardStart,
     ) -> Result<(PortInput, PortOutput), Error> {
-        let first = v1::PortForwardRequest { body: Some(RequestBody::Start(start)) };
+        self.open_port(RequestBody::Start(start)).await
+    }
+
+    pub(crate) async fn open_port(
+        &self,
+        first: RequestBody,
+    ) -> Result<(PortInput, PortOutput), Error> {
+        let first = v1::PortForwardRequest { body: Some(first) };
         let send = |connection, mut request: Request<_>| async move {
             let (name, value) = FLOW_CONTROL_HEADER;
             request.metadata_mut().insert(name, MetadataValue::from_static(value));

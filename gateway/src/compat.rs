@@ -24,7 +24,9 @@ use http::{Request, Response, StatusCode, request::Parts};
 use serde_json::json;
 
 pub use self::{
-    boxrun::IMAGE_ALIASES as BOXRUN_IMAGE_ALIASES, credential::Access, e2b::AccessTokens,
+    boxrun::IMAGE_ALIASES as BOXRUN_IMAGE_ALIASES,
+    credential::Access,
+    e2b::{AccessTokens, events as e2b_events},
 };
 use crate::origin;
 
@@ -91,6 +93,8 @@ pub struct Config {
     pub access: Access,
     /// The sandbox settings.
     pub settings: Settings,
+    /// The reverse forwards of E2B sandboxes.
+    pub reverse: boss_client::reverse::LabelledForwards,
     /// The clock for expiry times and random names.
     pub clock: Arc<dyn Clock>,
     /// The owner of background tasks that outlive a request.
@@ -126,9 +130,8 @@ impl Route {
             "v1" => Some(Self::BoxRun),
             fastpath::SERVICE => Some(Self::FastPath),
             fastpath::v2::SERVICE => Some(Self::FastPathV2),
-            "sandboxes" | "secrets" | "snapshots" | "templates" | "volumes" | "v2" | "v3" => {
-                Some(Self::E2b)
-            }
+            "events" | "sandboxes" | "secrets" | "snapshots" | "templates" | "volumes" | "v2"
+            | "v3" => Some(Self::E2b),
             "volumecontent" => Some(Self::E2bVolume),
             "health"
             | "files"

@@ -18,6 +18,7 @@ mod pod_storage;
 mod probes;
 pub mod providers;
 pub mod registration;
+mod reverse_ports;
 pub mod sandbox;
 pub mod sandbox_index;
 pub mod session;
@@ -55,6 +56,7 @@ use crate::{
     host,
     network::Networks,
     pressure::{self, Pressures},
+    records::Records,
     runtime::{
         self, Runtime,
         monitored::{self, EndedLogs, Monitored, owner},
@@ -193,6 +195,8 @@ pub async fn run(start: Startup) -> Result<(), Error> {
 
     let reporter = Reporter::default();
     let index = SandboxIndex::default();
+    let records = Records::new(&start.config.state_dir, &start.sandboxes, ledger, &start.clock);
+    index.records.get_or_init(|| records).start(client.clone(), &tasks);
     reporter.start(client.clone(), Arc::clone(&start.clock), &tasks);
     let events =
         Events::start(client.clone(), &start.config.name, Arc::clone(&start.clock), &tasks);

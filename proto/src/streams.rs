@@ -14,6 +14,10 @@ pub const PORT_CLOSED: &str = "PORT_CLOSED";
 /// The error reason when a limit on connections to pods is reached.
 pub const TOO_MANY_CONNECTIONS: &str = "TOO_MANY_CONNECTIONS";
 
+/// The pod annotation with comma-separated ports. A container's start waits briefly for the reverse
+/// forwards of those ports.
+pub const AWAITS_REVERSE_FORWARDS: &str = "boss.dev/awaits-reverse-forwards";
+
 /// A type of stream between a server and a node. Adding one requires no change to the transport.
 pub trait Purpose: Send + Sync + 'static {
     /// The name of the stream type on the wire. It must never change.

@@ -1,6 +1,6 @@
 """Sandboxes on a Boss cluster. See docs/sandboxes/python-sdk.md."""
 
-from ._blocking import Client, Command, Files, Sandbox, Watch
+from ._blocking import Client, Command, Files, ReverseForward, Sandbox, Watch
 from ._client import AsyncClient, SandboxClass
 from ._commands import AsyncCommand, Output, ProcessInfo, Result
 from ._config import Config
@@ -21,8 +21,10 @@ from ._errors import (
     Unavailable,
 )
 from ._files import AsyncFiles, AsyncWatch, FileEvent, FileInfo
+from ._history import RecordedCommand, RecordedContainer, RecordedEvent, SandboxRecord
 from ._network import Credential, EgressEntry, Proxy
 from ._options import Options, QueueStatus
+from ._reverse import AsyncReverseForward, Caller
 from ._sandbox import AsyncSandbox
 
 __all__ = [
@@ -30,10 +32,12 @@ __all__ = [
     "AsyncClient",
     "AsyncCommand",
     "AsyncFiles",
+    "AsyncReverseForward",
     "AsyncSandbox",
     "AsyncWatch",
     "BossError",
     "BuildFailed",
+    "Caller",
     "Client",
     "Command",
     "CommandFailed",
@@ -57,9 +61,14 @@ __all__ = [
     "ProcessInfo",
     "Proxy",
     "QueueStatus",
+    "RecordedCommand",
+    "RecordedContainer",
+    "RecordedEvent",
     "Result",
+    "ReverseForward",
     "Sandbox",
     "SandboxClass",
+    "SandboxRecord",
     "Unavailable",
     "Watch",
 ]

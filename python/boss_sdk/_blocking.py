@@ -17,6 +17,7 @@ from ._config import Config
 from ._errors import BossError
 from ._files import AsyncFiles, AsyncWatch, FileEvent
 from ._options import Duration, Options
+from ._reverse import AsyncReverseForward, Caller, Target
 from ._sandbox import AsyncSandbox
 
 A = TypeVar("A")
@@ -112,6 +113,8 @@ class Client(_Wrapper[AsyncClient]):
     close = _blocking(AsyncClient.close)
     build = _blocking(AsyncClient.build)
     classes = _blocking(AsyncClient.classes)
+    history = _blocking(AsyncClient.history)
+    sandbox_record = _blocking(AsyncClient.sandbox_record)
     delete_pool = _blocking(AsyncClient.delete_pool)
     delete_snapshot = _blocking(AsyncClient.delete_snapshot)
 
@@ -138,6 +141,27 @@ class Watch(_Wrapper[AsyncWatch]):
         raise StopIteration
 
     close = _blocking(AsyncWatch.close)
+
+
+class ReverseForward(_Wrapper[AsyncReverseForward]):
+    """An open reverse forward. Leaving its `with` block closes it."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def error(self) -> BossError | None:
+        """The error that has ended the forward, such as a revoked permission."""
+        return self._inner.error
+
+    def caller(self, peer: tuple[Any, ...]) -> Caller | None:
+        """Returns the sandbox behind a peer address of your server, once that connection has sent data."""
+        return self._inner.caller(peer)
+
+    close = _blocking(AsyncReverseForward.close)
 
 
 class Files(_Wrapper[AsyncFiles]):
@@ -245,6 +269,15 @@ class Sandbox(_Wrapper[AsyncSandbox]):
     def command(self, id: str) -> Command:
         """Returns a command that was started earlier, with its output from the beginning."""
         return Command._wrap(self._inner.command(id))
+
+    def reverse_forward(self, port: int, target: Target | None = None) -> ReverseForward:
+        """Makes 127.0.0.1:`port` in the sandbox and its later forks lead to `target`, by default the same local port."""
+        return ReverseForward._wrap(_block(self._inner.reverse_forward(port, target)))
+
+    @staticmethod
+    def reverse_forward_all(selector: str, port: int, target: Target | None = None, *, client: Client | None = None) -> ReverseForward:
+        """Like `reverse_forward`, for all sandboxes that a label selector matches, now or later."""
+        return ReverseForward._wrap(_block(AsyncSandbox.reverse_forward_all(selector, port, target, client=_unwrap(client))))
 
     def fork(
         self,

@@ -6,13 +6,17 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from . import _build, _schema
 from ._config import Config
 from ._context import Context, read_text
 from ._errors import ApiError, NotFound, PermissionDenied
+from ._history import SandboxRecord, list_records, parse_record
 from ._transport import Transport, receive
+
+if TYPE_CHECKING:
+    from ._reverse import AsyncReverseForward
 
 _ENVELOPE_FIELDS = {"Lease": "lease", "Pod": "pod", "PodSnapshot": "pod_snapshot", "SandboxPool": "sandbox_pool"}
 _WATCH_DELETED = 3
@@ -41,6 +45,7 @@ class AsyncClient:
         self.namespace = namespace or config.namespace
         self._transport = Transport(config, patience)
         self._network: str | None = None
+        self._forwards: set[AsyncReverseForward] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -50,6 +55,8 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Closes the connections. Sandboxes keep running."""
+        while self._forwards:
+            await self._forwards.pop().close()
         await self._transport.close()
 
     async def build(
@@ -103,6 +110,14 @@ class AsyncClient:
             )
             for item in response.items
         ]
+
+    async def history(self, selector: str = "", *, limit: int = 100) -> list[SandboxRecord]:
+        """Lists the latest sandboxes, including deleted ones, without their events, containers and commands."""
+        return await list_records(self._transport, self.namespace, selector, limit)
+
+    async def sandbox_record(self, sandbox: str) -> SandboxRecord:
+        """Returns the record of the sandbox with this id, or of the latest one with this name."""
+        return parse_record(await self._transport.read("History/Get", namespace=self.namespace, sandbox=sandbox))
 
     async def delete_pool(self, name: str) -> None:
         """Deletes a pool. Claimed sandboxes keep running."""

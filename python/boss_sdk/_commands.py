@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
-from . import _options, _schema
+from . import _options, _reverse, _schema
 from ._errors import ApiError, BossError, CommandFailed, CommandTimeout, InfrastructureError, OutputLost
 from ._pod import Pod
 from ._transport import ATTEMPT_SECONDS, receive, send
@@ -205,6 +205,7 @@ class AsyncCommand:
         return result
 
     async def _start(self) -> None:
+        await _reverse.confirm(self._pod)
         await self._pod.retry(self._receive)
 
     async def _send_input(self, data: bytes | str) -> None:

@@ -41,13 +41,14 @@ async def connect(pod: Pod, port: int) -> socket.socket:
 
     call = await pod.retry(attempt)
     caller_socket, relay_socket = socket.socketpair()
-    relay = asyncio.create_task(_relay(call, relay_socket))
-    _relays.add(relay)
-    relay.add_done_callback(_relays.discard)
+    task = asyncio.create_task(relay(call, relay_socket))
+    _relays.add(task)
+    task.add_done_callback(_relays.discard)
     return caller_socket
 
 
-async def _relay(call: Any, relay_socket: socket.socket) -> None:
+async def relay(call: Any, relay_socket: socket.socket) -> None:
+    """Copies between a PortForward call and a socket, and closes both."""
     loop = asyncio.get_running_loop()
     relay_socket.setblocking(False)
 
@@ -56,7 +57,11 @@ async def _relay(call: Any, relay_socket: socket.socket) -> None:
             while data := await loop.sock_recv(relay_socket, CHUNK_BYTES):
                 if not await send(call, _schema.message("PortForwardRequest", data=data)):
                     return
-        await send(call, _schema.message("PortForwardRequest", end={}))
+            await send(call, _schema.message("PortForwardRequest", end={}))
+            return
+        # Without `end`, the connection of a reverse forward is reset.
+        with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
+            await call.done_writing()
 
     sender = asyncio.create_task(forward_to_pod())
     try:

@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 from google.protobuf import json_format
 
-from . import _client, _commands, _network, _options, _ports, _queue, _schema, _snapshots, _suspension
+from . import _client, _commands, _network, _options, _ports, _queue, _reverse, _schema, _snapshots, _suspension
 from ._client import AsyncClient
 from ._commands import AsyncCommand, Output, Result
 from ._errors import ApiError, BossError, NotStarted, Unavailable
@@ -20,6 +20,7 @@ from ._files import AsyncFiles
 from ._network import EgressEntry, NetworkOptions
 from ._options import Duration, Options
 from ._pod import Pod, is_ready
+from ._reverse import AsyncReverseForward, Target
 
 T = TypeVar("T")
 
@@ -177,6 +178,17 @@ class AsyncSandbox:
         """Returns a socket that is connected to a TCP port of the sandbox."""
         return await _ports.connect(self._pod, port)
 
+    async def reverse_forward(self, port: int, target: Target | None = None) -> AsyncReverseForward:
+        """Makes 127.0.0.1:`port` in the sandbox and its later forks lead to `target`, by default the same local port."""
+        return await AsyncReverseForward(self._pod.client, port, target)._start(self._pod)
+
+    @staticmethod
+    async def reverse_forward_all(
+        selector: str, port: int, target: Target | None = None, *, client: AsyncClient | None = None
+    ) -> AsyncReverseForward:
+        """Like `reverse_forward`, for all sandboxes that a label selector matches, now or later."""
+        return await AsyncReverseForward(client or _client.default(), port, target, selector)._start(None)
+
     async def snapshot(self, name: str | None = None, *, expires: Duration | None = None, memory: bool = False) -> str:
         """Saves the files, and with `memory` or for a VM the processes. Returns the name, for `snapshot=`, once it is durable."""
         name = name or _options.unique_name(self.name)
@@ -212,6 +224,7 @@ class AsyncSandbox:
             async with _delete_on_failure(client, uids, _options.seconds(_START_TIMEOUT)) as start_timeout:
                 if memory and not response.memory:
                     raise _snapshots.memory_unsupported()
+                await _map_concurrently(lambda fork: _reverse.inherit(self._pod, fork._pod), forks)
                 await waiter.admit((fork._pod for fork in forks), start_timeout)
                 await _map_concurrently(lambda fork: fork._pod.wait_until(is_ready), forks)
         return forks

@@ -1,6 +1,8 @@
 """gRPC calls with server failover, timeouts and retries."""
 
 import asyncio
+import collections
+import itertools
 import os
 import random
 import time
@@ -19,6 +21,8 @@ T = TypeVar("T")
 ATTEMPT_SECONDS = 10.0
 # Servers remember request ids for a limited number of revisions, so an id must name a recent one.
 _REVISION_SECONDS = 10.0
+# A server allows 1,024 calls on one connection.
+_LONG_CALLS_PER_CHANNEL = 512
 _CHANNEL_OPTIONS = [
     # Every server's certificate has this name, whatever its address.
     ("grpc.ssl_target_name_override", "boss-server"),
@@ -69,7 +73,8 @@ class Transport:
             raise ConfigError("the configuration names no server")
         self.config = config
         self.retry_seconds = retry_seconds
-        self._channels: dict[int, Any] = {}
+        self._channels: dict[tuple[int, int], Any] = {}
+        self._long_calls: collections.Counter[int] = collections.Counter()
         self._current = random.randrange(len(config.servers))
         self._revision = 0
         self._revision_expires_at = 0.0
@@ -78,15 +83,25 @@ class Transport:
         while self._channels:
             await self._channels.popitem()[1].close()
 
-    def open(self, shape: str, name: str, *request: Any, uid: str = "", timeout: float | None = None) -> Any:
+    def open_long(self, shape: str, name: str, *request: Any, uid: str = "") -> Any:
+        """Starts a call of which thousands may stay open. These calls have their own connections."""
+        number = next(number for number in itertools.count(1) if self._long_calls[number] < _LONG_CALLS_PER_CHANNEL)
+        call = self.open(shape, name, *request, uid=uid, channel=number)
+        self._long_calls[number] += 1
+        call.add_done_callback(lambda _: self._long_calls.subtract([number]))
+        return call
+
+    def open(self, shape: str, name: str, *request: Any, uid: str = "", timeout: float | None = None, channel: int = 0) -> Any:
         """Starts a call to the current server. `shape` is unary_unary, unary_stream or stream_stream."""
         config = self.config
-        if self._current not in self._channels:
+        key = self._current, channel
+        if key not in self._channels:
             credentials = grpc.ssl_channel_credentials(config.ca, config.key, config.certificate)
             address = config.servers[self._current]
-            self._channels[self._current] = grpc.aio.secure_channel(address, credentials, _CHANNEL_OPTIONS)
+            options = [*_CHANNEL_OPTIONS, ("grpc.use_local_subchannel_pool", int(channel > 0))]
+            self._channels[key] = grpc.aio.secure_channel(address, credentials, options)
         request_type, response_type = _schema.method(name)
-        make_stub = getattr(self._channels[self._current], shape)
+        make_stub = getattr(self._channels[key], shape)
         call = make_stub(f"/boss.v1.{name}", request_type.SerializeToString, response_type.FromString)
         token = config.bearer()
         metadata = [("authorization", f"Bearer {token}")] if token else []

@@ -41,6 +41,7 @@ mod pools;
 mod programs;
 mod queues;
 pub(super) mod resizes;
+pub(super) mod reverse;
 mod run_states;
 mod scaling;
 mod schedules;
@@ -76,6 +77,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
         programs::OPERATIONS,
         queues::OPERATIONS,
         resizes::OPERATIONS,
+        reverse::OPERATIONS,
         run_states::OPERATIONS,
         scaling::OPERATIONS,
         schedules::OPERATIONS,

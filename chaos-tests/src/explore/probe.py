@@ -133,6 +133,12 @@ def ask(port: int) -> object:
         return None
 
 
+def call(port: str) -> None:
+    with socket.create_connection(("127.0.0.1", int(port)), timeout=20) as connection:
+        connection.shutdown(socket.SHUT_WR)
+        print(connection.makefile("rb").read())
+
+
 def charged_bytes() -> int | None:
     for path in ["/sys/fs/cgroup/memory.current", "/sys/fs/cgroup/memory/memory.usage_in_bytes"]:
         if os.path.exists(path):
@@ -160,5 +166,5 @@ def rows(path: str) -> None:
 
 
 if __name__ == "__main__":
-    commands: dict[str, Callable[..., None]] = {"serve": serve, "write": write, "report": report, "rows": rows}
+    commands: dict[str, Callable[..., None]] = {"serve": serve, "write": write, "report": report, "rows": rows, "call": call}
     commands[sys.argv[1]](*sys.argv[2:])

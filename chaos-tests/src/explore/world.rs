@@ -54,6 +54,7 @@ pub(super) struct World {
     tokens: usize,
     /// The `bossctl serve` of each tenant that has used Docker's or E2B's API.
     serves: BTreeMap<&'static str, Serve>,
+    pub(super) reverse_forwards: BTreeMap<&'static str, super::operations::reverse::Forward>,
     pub(super) bossctl: Bossctl,
     tasks: Tasks,
     pub(super) bucket: Bucket,
@@ -92,7 +93,7 @@ impl World {
             hosts.push(host);
         }
         let webhooks = Webhooks::start(&tasks, &cluster).await?;
-        let cluster = Box::pin(cluster.bring_up()).await;
+        let cluster = cluster.bring_up().await;
         let mut world = Self {
             model: Model { has_microvms, ..Model::default() },
             commands: Vec::new(),
@@ -101,6 +102,7 @@ impl World {
             webhooks,
             tokens: 0,
             serves: BTreeMap::new(),
+            reverse_forwards: BTreeMap::new(),
             bossctl: Bossctl::of(&cluster),
             tasks,
             bucket,

@@ -16,7 +16,7 @@ fn run(scenarios: &'static [&'static str], image: Option<&'static str>) {
         kube::prepare_network().expect("the network namespace can be configured");
         let cluster = Cluster::prepare(Spec { servers: 1, ..Spec::default() });
         shell_image::preload(cluster.layout()).expect("the image can be built");
-        let cluster = Box::pin(cluster.bring_up()).await;
+        let cluster = cluster.bring_up().await;
         let mut variables = vec![("BOSSCTL", binaries::find("bossctl").expect("bossctl is built"))];
         variables.extend(image.map(|image| ("IMAGE", binaries::find_tool(image))));
         let mut args = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ssh/scenarios.sh")];
@@ -35,6 +35,7 @@ fn ssh_runs_commands_copies_files_and_forwards_ports_with_the_callers_permission
             "jobs_outlive_the_connection",
             "files",
             "ports",
+            "remote_ports",
             "permissions",
         ],
         None,
@@ -43,8 +44,8 @@ fn ssh_runs_commands_copies_files_and_forwards_ports_with_the_callers_permission
 
 mod long {
     #[test]
-    fn rsync_and_git_reach_a_pod() {
-        super::run(&["start_openssh", "rsync_and_git"], Some("tools/openssh.tar"));
+    fn rsync_git_and_a_forwarded_agent_reach_a_pod() {
+        super::run(&["start_openssh", "rsync_and_git", "agent"], Some("tools/openssh.tar"));
     }
 
     #[test]

@@ -64,23 +64,33 @@ impl FromStr for Location {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Connections to the local port are tunnelled through the API servers to the pod, until this command is \
-    stopped. It listens on the loopback addresses only."
+    stopped. It listens on the loopback addresses only. With --reverse, 127.0.0.1:REMOTE in the pod and in its forks leads to \
+    HOST:LOCAL as seen from this machine, even if the pod has no egress."
 )]
 pub struct PortForward {
     /// The pod, or a workload or Service whose ready pod is used: deployment/web, service/web
     pub pod: String,
     /// Ports to forward. Without LOCAL the local port is the same; with 0 or nothing before the colon it is a free one
-    #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
-    pub ports: Vec<Ports>,
+    #[arg(required_unless_present = "selector", value_name = "[LOCAL:]REMOTE")]
+    pub ports: Vec<String>,
+    /// Forward ports of the pod to this machine. They are written `REMOTE[:[HOST:]LOCAL]`
+    #[arg(short = 'R', long)]
+    pub reverse: bool,
+    /// Forward from all pods with these labels, now and later; omit POD
+    #[arg(short = 'l', long, requires = "reverse")]
+    pub selector: Option<String>,
+    /// Start each connection with a PROXY protocol v2 header that names the pod
+    #[arg(long, requires = "reverse")]
+    pub proxy_protocol: bool,
 }
 
 /// A local port and the pod's port that it forwards to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ports {
+pub(crate) struct Ports {
     /// The local port, or 0 for any free one.
-    pub local: u16,
+    pub(crate) local: u16,
     /// The port in the pod.
-    pub remote: u16,
+    pub(crate) remote: u16,
 }
 
 impl FromStr for Ports {

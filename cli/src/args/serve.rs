@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use boss_client::reverse::Mapping;
 use boss_gateway::compat::Settings;
 use boss_proto::{
     intent::SandboxClass,
@@ -46,6 +47,13 @@ pub struct Serve {
     /// Memory that each of them reserves
     #[arg(long, value_name = "QUANTITY", default_value_t = Settings::default().memory_request, value_parser = Settings::parse_memory_request)]
     pub memory_request: Bytes,
+    /// Forward 127.0.0.1:REMOTE in each E2B sandbox, and host.docker.internal:REMOTE in each Docker
+    /// container, to this machine; can be repeated
+    #[arg(long, value_name = "REMOTE[:[HOST:]LOCAL]")]
+    pub reverse: Vec<Mapping>,
+    /// Start each of those connections with a PROXY protocol v2 header that names the sandbox
+    #[arg(long, requires = "reverse")]
+    pub proxy_protocol: bool,
 }
 
 /// Parses `--class`. The servers never see an alias that is given here, so they cannot warn about it.

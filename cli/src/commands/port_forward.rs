@@ -1,9 +1,12 @@
 //! `bossctl port-forward`: forwards local ports to a pod, a workload or a Service while the command
 //! runs.
 
+pub(super) mod reverse;
+
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     num::NonZeroU64,
+    str::FromStr,
 };
 
 use boss_base::{
@@ -14,15 +17,15 @@ use boss_client::{
     Client, Detail, Error, Query, Sandbox,
     sandbox::{self, PortStream},
 };
-use boss_proto::{key::Key, kind::Kind, limits::EXEC_MESSAGE_BYTES_MAX, object::Resource, v1};
-use tokio::{
-    io::{self, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
-    net::{TcpListener, TcpStream},
-};
+use boss_proto::{key::Key, kind::Kind, object::Resource, v1};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::target;
 use crate::{
-    args::cp::{PortForward, Ports},
+    args::{
+        Global,
+        cp::{PortForward, Ports},
+    },
     failure::{Exit, Failure},
     session::Session,
     terminal,
@@ -39,7 +42,12 @@ enum Destination {
     Service(Key, u16),
 }
 
-pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Failure> {
+pub(super) async fn run(args: PortForward, global: &Global) -> Result<Exit, Failure> {
+    if args.reverse {
+        return Box::pin(reverse::run(args, global)).await;
+    }
+    let all_ports: Vec<Ports> = parse_ports(&args.ports)?;
+    let session = &Session::open(global)?;
     let (kind, name) = target::kind_and_name(&args.pod)?;
     let action = format!("cannot forward ports of {}/{name}", kind.plural());
     let pods = match kind {
@@ -49,7 +57,7 @@ pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Fa
     let mut destinations = Vec::new();
     // Check all ports before printing any address, so that a script does not read an address and
     // then lose it to a later failure.
-    for ports in args.ports {
+    for ports in all_ports {
         let start = v1::PortForwardStart {
             namespace: session.namespace.clone(),
             name: String::new(),
@@ -80,6 +88,11 @@ pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Fa
         })?;
     }
     std::future::pending().await
+}
+
+fn parse_ports<T: FromStr<Err = String>>(texts: &[String]) -> Result<Vec<T>, Failure> {
+    let ports: Result<_, String> = texts.iter().map(|text| text.parse()).collect();
+    ports.map_err(|problem| Failure::bad_input("cannot forward ports", problem))
 }
 
 impl Destination {
@@ -216,41 +229,11 @@ async fn listen(
     Ok(())
 }
 
-async fn forward(client: Client, destination: Destination, mut stream: TcpStream) {
-    let _ = stream.set_nodelay(true);
-    let note = |error: &sandbox::Error| terminal::note(&format!("connection closed: {error}"));
-    let (from_pod, to_pod) = match destination.dial(&client).await {
-        Ok(port) => port.into_split(),
-        Err(error) => return note(&error),
-    };
-    let (from_local, to_local) = stream.split();
-    // A disconnect of the local peer is not an error.
-    let receive = async {
-        match copy_and_shut_down(from_pod, to_local).await {
-            Err(error) if sandbox::Error::of_io(&error).is_some() => Err(error),
-            _ => Ok(()),
-        }
-    };
-    let send = async {
-        let _ = copy_and_shut_down(from_local, to_pod).await;
-        Ok::<_, io::Error>(())
-    };
-    let result = tokio::try_join!(receive, send);
-    if let Some(error) = result.as_ref().err().and_then(sandbox::Error::of_io) {
-        // Reset the connection: after an orderly close, the peer would mistake partial data for
-        // complete.
-        let _ = stream.set_zero_linger();
-        note(error);
+async fn forward(client: Client, destination: Destination, stream: TcpStream) {
+    let relaying = async { destination.dial(&client).await?.relay(stream).await };
+    if let Err(error) = relaying.await {
+        terminal::note(&format!("connection closed: {error}"));
     }
-}
-
-async fn copy_and_shut_down(
-    reader: impl AsyncRead + Unpin,
-    mut writer: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    io::copy_buf(&mut BufReader::with_capacity(EXEC_MESSAGE_BYTES_MAX, reader), &mut writer)
-        .await?;
-    writer.shutdown().await
 }
 
 #[cfg(test)]

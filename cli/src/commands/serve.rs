@@ -16,6 +16,7 @@ use boss_base::{
     sealing,
     tasks::Tasks,
 };
+use boss_client::reverse::LabelledForwards;
 use boss_gateway::{
     compat::{Access, Api, Config, Settings},
     local::{self, Apis, LocalTls},
@@ -28,6 +29,7 @@ use tokio::{
 };
 
 use self::boxrun_variables::BoxRunVariables;
+use super::port_forward::reverse::open_for_serve;
 use crate::{
     args::serve::Serve,
     failure::{Exit, Failure},
@@ -50,7 +52,8 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
             Failure::bad_input(ACTION, format!("{} is not a loopback address", listen.ip()));
         return Err(failure.with_hint("other machines use the servers' API port, with a token"));
     }
-    session.client.who_am_i().await.map_err(|error| Failure::from_client(ACTION, &error))?;
+    let user =
+        session.client.who_am_i().await.map_err(|error| Failure::from_client(ACTION, &error))?;
     let (listener, address, traffic) = bind(listen).await.map_err(|error| {
         Failure::new(Exit::Failed, ACTION, format!("{listen} and the next port: {error}"))
             .with_hint("choose other ports: --listen 127.0.0.1:PORT")
@@ -68,7 +71,11 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     let namespace = session.namespace.clone();
     let tls = args.tls.map(|directory| open_tls(directory, &namespace)).transpose()?;
     let trust = tls.as_ref().map(trust_variables).unwrap_or_default();
+    let instance = format!("{} {address}", user.username);
+    let (reverse, listeners) =
+        open_for_serve(session, &instance, args.reverse, args.proxy_protocol).await?;
     let api = Api::new(Config {
+        reverse: reverse.clone(),
         client: session.client.clone(),
         access: Access::Owner { namespace: namespace.clone(), key: key.clone(), sandbox_url },
         settings: Settings {
@@ -88,7 +95,8 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
             Some(serve_socket(flag.flatten().or(variable), apis.clone(), &tasks).await?)
         }
     };
-    let docker_socket = serve_docker(args.docker_socket, args.class, session, &tasks).await?;
+    let docker_socket =
+        serve_docker(args.docker_socket, args.class, reverse, session, &tasks).await?;
     let docker = docker_socket.as_ref().map(docker_variables).unwrap_or_default();
     local::serve_tcp(listener, apis, &tasks);
     let certificate = tls.map(|tls| tls.certificate);
@@ -108,7 +116,10 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         address.ip(),
         address.port(),
     ));
-    wait_for_shutdown(&tasks).await
+    tokio::select! {
+        result = wait_for_shutdown(&tasks) => result,
+        failure = listeners.serve() => Err(failure),
+    }
 }
 
 /// Serves the Docker Engine API. If the default socket is unavailable, as for a second
@@ -116,6 +127,7 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
 async fn serve_docker(
     path: Option<PathBuf>,
     class: SandboxClass,
+    reverse: LabelledForwards,
     session: &Session,
     tasks: &Tasks,
 ) -> Result<Option<SocketFile>, Failure> {
@@ -136,6 +148,7 @@ async fn serve_docker(
         client: session.client.clone(),
         namespace: session.namespace.clone(),
         class,
+        reverse,
         clock: Arc::new(SystemClock),
         tasks: tasks.clone(),
     };

@@ -241,7 +241,16 @@ impl Files {
     /// Starts an SFTP server in a running container, and returns its input and output. Relative
     /// paths start at `directory`.
     pub async fn sftp(&self, directory: &str) -> Result<(SftpInput, FileReader), Error> {
-        let mut call = self.call(self.start(Operation::Sftp, directory)).await?;
+        self.exchange(self.start(Operation::Sftp, directory)).await
+    }
+
+    /// Listens on a Unix socket in a new directory. [`Operation::Listen`] describes the messages.
+    pub async fn listen(&self, path: &str) -> Result<(SftpInput, FileReader), Error> {
+        self.exchange(self.start(Operation::Listen, path)).await
+    }
+
+    async fn exchange(&self, start: FileStart) -> Result<(SftpInput, FileReader), Error> {
+        let mut call = self.call(start).await?;
         let input = SftpInput(call.stream.requests.clone());
         Ok((input, FileReader { info: call.info().await?, call }))
     }
@@ -256,8 +265,10 @@ impl Files {
     }
 
     async fn call(&self, start: FileStart) -> Result<FileCall, Error> {
-        let is_write =
-            matches!(start.operation(), Operation::Write | Operation::Unpack | Operation::Sftp);
+        let is_write = matches!(
+            start.operation(),
+            Operation::Write | Operation::Unpack | Operation::Sftp | Operation::Listen
+        );
         let usage = if is_write { Usage::Sending } else { Usage::Receiving };
         let first = v1::FileRequest { body: Some(RequestBody::Start(start)) };
         let send = |connection, request| async move {

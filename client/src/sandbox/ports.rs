@@ -3,18 +3,25 @@
 use std::{
     io,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_proto::v1;
+use boss_proto::{limits::EXEC_MESSAGE_BYTES_MAX, v1};
 use futures_util::StreamExt;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, ReadBuf},
+    net::TcpStream,
+};
 use tokio_util::io::ReaderStream;
 
 use super::{Error, Reader, Sandbox, Writer, pipes::Source};
-use crate::{PortInput, PortOutput};
+use crate::{PortInput, PortOutput, reverse::ReverseListener};
 
 /// How long written data may take to reach the pod after both halves are dropped.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +30,8 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct PortStream {
     reader: Reader,
     writer: Writer,
+    /// Whether the input stops without its end, which resets the connection of a reverse forward.
+    is_truncated: Arc<AtomicBool>,
 }
 
 impl Sandbox {
@@ -62,14 +71,27 @@ impl Sandbox {
             name: self.key.name.clone(),
             ..port
         };
-        let (input, output) = match self.client.port_forward(start).await {
-            Ok(connection) => connection,
-            Err(error) => return Err(self.explain_if_bound(error).await),
+        match self.client.port_forward(start).await {
+            Ok(connection) => Ok(PortStream::new(connection)),
+            Err(error) => Err(self.explain_if_bound(error).await),
+        }
+    }
+
+    /// Listens on a port of 127.0.0.1 in the sandbox, for a [reverse forward](crate::reverse). If
+    /// the sandbox is running, the port is open when this returns.
+    ///
+    /// # Errors
+    /// [`Error::Api`] when the port is in use.
+    pub async fn listen(&self, port: u16) -> Result<ReverseListener, Error> {
+        let request = v1::ReverseForwardRequest {
+            namespace: self.key.namespace.clone(),
+            name: self.key.name.clone(),
+            port: port.into(),
+            ..Default::default()
         };
-        let (reader, source) = Reader::new();
-        let (writer, outgoing) = Writer::new();
-        Tasks::new().spawn("port", OnExit::Log, forward((input, output), outgoing, source));
-        Ok(PortStream { reader, writer })
+        let listener = ReverseListener::open(&self.client, request).await?;
+        listener.forward().ready(&self.key.name).await?;
+        Ok(listener)
     }
 }
 
@@ -77,6 +99,7 @@ async fn forward(
     (input, mut output): (PortInput, PortOutput),
     mut outgoing: ReaderStream<DuplexStream>,
     source: Source,
+    is_truncated: Arc<AtomicBool>,
 ) {
     let send = async {
         while let Some(Ok(bytes)) = outgoing.next().await {
@@ -86,7 +109,10 @@ async fn forward(
         }
         // Dropping this makes the writer fail once the connection has closed.
         drop(outgoing);
-        input.finish().await;
+        if !is_truncated.load(Ordering::Acquire) {
+            input.finish().await;
+        }
+        drop(input);
     };
     let receive = async {
         let source = source;
@@ -127,12 +153,64 @@ async fn receive(output: &mut PortOutput, source: &Source) -> bool {
 }
 
 impl PortStream {
+    pub(crate) fn new(connection: (PortInput, PortOutput)) -> Self {
+        let (reader, source) = Reader::new();
+        let (writer, outgoing) = Writer::new();
+        let is_truncated = Arc::new(AtomicBool::new(false));
+        let forwarding = forward(connection, outgoing, source, Arc::clone(&is_truncated));
+        Tasks::new().spawn("port", OnExit::Log, forwarding);
+        Self { reader, writer, is_truncated }
+    }
+
+    /// Makes the pod see a reset unless [`Self::relay`] reaches the end of its input.
+    pub(crate) fn reset_on_drop(&self) {
+        self.is_truncated.store(true, Ordering::Release);
+    }
+
+    /// Copies between this stream and a local connection until both directions have ended. A
+    /// disconnect of the local peer is not an error.
+    pub async fn relay(self, mut local: TcpStream) -> io::Result<()> {
+        let _ = local.set_nodelay(true);
+        let Self { reader: from_pod, writer: mut to_pod, is_truncated } = self;
+        let (from_local, to_local) = local.split();
+        let receive = async {
+            match copy_and_shut_down(from_pod, to_local).await {
+                Err(error) if Error::of_io(&error).is_some() => Err(error),
+                _ => Ok(()),
+            }
+        };
+        let send = async {
+            let mut from_local = BufReader::with_capacity(EXEC_MESSAGE_BYTES_MAX, from_local);
+            if tokio::io::copy_buf(&mut from_local, &mut to_pod).await.is_ok() {
+                is_truncated.store(false, Ordering::Release);
+            }
+            drop(to_pod);
+            Ok::<_, io::Error>(())
+        };
+        let result = tokio::try_join!(receive, send);
+        if result.is_err() {
+            // Reset the connection: after an orderly close, the peer would mistake partial data for
+            // complete.
+            let _ = local.set_zero_linger();
+        }
+        result.map(drop)
+    }
+
     /// Splits the stream into its two directions. The connection closes soon after the reader is
     /// dropped.
     #[must_use]
     pub fn into_split(self) -> (Reader, Writer) {
         (self.reader, self.writer)
     }
+}
+
+async fn copy_and_shut_down(
+    reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    tokio::io::copy_buf(&mut BufReader::with_capacity(EXEC_MESSAGE_BYTES_MAX, reader), &mut writer)
+        .await?;
+    writer.shutdown().await
 }
 
 impl AsyncRead for PortStream {

@@ -11,6 +11,7 @@ use boss_base::tasks::{OnExit, Tasks};
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf},
     sync::oneshot,
+    task::AbortHandle,
 };
 
 use super::{Broken, Stream};
@@ -25,6 +26,8 @@ const LINGER: Duration = Duration::from_secs(5);
 pub struct Socket {
     socket: DuplexStream,
     error_receiver: oneshot::Receiver<Broken>,
+    task: AbortHandle,
+    resets_on_drop: bool,
 }
 
 impl Socket {
@@ -32,7 +35,7 @@ impl Socket {
     pub fn start(tasks: &Tasks, stream: Stream, guard: impl Send + 'static) -> Self {
         let (socket, mut other_end) = tokio::io::duplex(BUFFER_BYTES);
         let (mut error_sender, error_receiver) = oneshot::channel();
-        tasks.spawn("tunnel stream", OnExit::Log, async move {
+        let task = tasks.spawn("tunnel stream", OnExit::Log, async move {
             let abandoned = async {
                 error_sender.closed().await;
                 tokio::time::sleep(LINGER).await;
@@ -47,7 +50,20 @@ impl Socket {
                 let _ = error_sender.send(error);
             }
         });
-        Self { socket, error_receiver }
+        Self { socket, error_receiver, task, resets_on_drop: false }
+    }
+
+    /// Makes a drop before `shutdown` reset the stream, instead of ending it.
+    pub fn reset_on_drop(&mut self) {
+        self.resets_on_drop = true;
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if self.resets_on_drop {
+            self.task.abort();
+        }
     }
 }
 
@@ -81,6 +97,7 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.resets_on_drop = false;
         Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }

@@ -562,6 +562,15 @@ impl Pods for FakeRegistry {
         Err(Status::unimplemented("not in the script"))
     }
 
+    type ReverseForwardStream = tokio_stream::Pending<Result<v1::ReverseForwardEvent, Status>>;
+
+    async fn reverse_forward(
+        &self,
+        _: Request<v1::ReverseForwardRequest>,
+    ) -> Result<Response<Self::ReverseForwardStream>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
     type PortForwardStream = tokio_stream::Pending<Result<v1::PortForwardResponse, Status>>;
 
     async fn port_forward(

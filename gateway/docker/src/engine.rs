@@ -6,7 +6,7 @@ use boss_base::{
     clock::Clock,
     tasks::{OnExit, Tasks},
 };
-use boss_client::Client;
+use boss_client::{Client, reverse::LabelledForwards};
 use boss_proto::intent::SandboxClass;
 
 use crate::{binds, container::Container, containers, events, ports};
@@ -22,6 +22,8 @@ pub struct Config {
     pub namespace: String,
     /// The sandbox class of new containers.
     pub class: SandboxClass,
+    /// The ports of `host.docker.internal`.
+    pub reverse: LabelledForwards,
     /// The directory for the records of bind mounts. It is created when it is needed.
     pub state_dir: PathBuf,
     /// Shows the user a problem that no request can report.
@@ -39,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) namespace: String,
     pub(crate) class: SandboxClass,
+    pub(crate) reverse: LabelledForwards,
     pub(crate) state_dir: PathBuf,
     pub(crate) warn: fn(&str),
     pub(crate) clock: Arc<dyn Clock>,
@@ -51,12 +54,13 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(
-        Config { client, namespace, class, state_dir, warn, clock, tasks }: Config,
+        Config { client, namespace, class, reverse, state_dir, warn, clock, tasks }: Config,
     ) -> Self {
         Self {
             client,
             namespace,
             class,
+            reverse,
             state_dir,
             warn,
             clock,

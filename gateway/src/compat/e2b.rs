@@ -6,6 +6,7 @@ mod connect;
 mod create;
 mod download;
 mod envd;
+pub mod events;
 mod files;
 mod filesystem;
 mod image_key;
@@ -28,6 +29,7 @@ mod upload;
 mod volumes;
 mod warm;
 mod watchers;
+mod webhooks;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -120,6 +122,13 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
             Box::pin(templates::snapshot(call, id, body)).await
         }
         ("PUT", ["sandboxes", id, "network"]) => network::update(call, id, body).boxed().await,
+        ("GET", ["events", "sandboxes"]) => events::list(call, "").boxed().await,
+        ("GET", ["events", "sandboxes", id]) => events::list(call, id).boxed().await,
+        ("POST", ["events", "webhooks"]) => webhooks::create(call, body).boxed().await,
+        ("GET", ["events", "webhooks"]) => webhooks::list(call).boxed().await,
+        ("GET", ["events", "webhooks", id]) => webhooks::get(call, id).boxed().await,
+        ("PATCH", ["events", "webhooks", id]) => webhooks::update(call, id, body).boxed().await,
+        ("DELETE", ["events", "webhooks", id]) => webhooks::delete(call, id).boxed().await,
         ("POST", ["secrets"]) => secrets::create(call, body).boxed().await,
         ("GET", ["secrets"]) => secrets::list(call).boxed().await,
         ("GET", ["secrets", id]) => secrets::get(call, id).boxed().await,
@@ -199,6 +208,9 @@ async fn dispatch_sandbox(api: Api, request: Request<Body>) -> Response<Body> {
     let error_format = connect::ErrorFormat::from_request(&parts);
     let reply = async {
         let context = Box::pin(SandboxRequest::authenticate(api, parts)).await?;
+        if matches!((first, rest), ("process.Process", "Start") | ("execute", _)) {
+            context.api.0.config.reverse.ready(&context.sandbox.key().name).await;
+        }
         match (context.parts.method.as_str(), first) {
             ("POST", "process.Process") => Box::pin(process::call(&context, rest, body)).await,
             ("POST", "filesystem.Filesystem") => {

@@ -1,5 +1,7 @@
 //! Looks up the home directory and the shell of the user who logs in.
 
+use std::sync::{Arc, OnceLock};
+
 use boss_client::{
     Sandbox,
     sandbox::{Command, Error},
@@ -28,6 +30,8 @@ pub(crate) struct Account {
     pub(crate) home: String,
     name: String,
     shell: String,
+    /// The socket of the forwarded agent, which all sessions of the connection share.
+    pub(crate) agent_socket: Arc<OnceLock<String>>,
 }
 
 impl Account {
@@ -40,7 +44,7 @@ impl Account {
         let output = String::from_utf8_lossy(&output.stdout);
         let mut lines = output.lines().map(str::to_owned);
         let mut next = || lines.next().unwrap_or_default();
-        Ok(Self { user, home: next(), name: next(), shell: next() })
+        Ok(Self { user, home: next(), name: next(), shell: next(), ..Self::default() })
     }
 
     /// Returns the command that starts the shell. It is not a login shell, because `/etc/profile`

@@ -11,7 +11,7 @@ use russh::{
 };
 use tokio::task::AbortHandle;
 
-use crate::{Error, account::Account, end_of_write::EndOfWrite, forward, session};
+use crate::{Error, account::Account, agent, end_of_write::EndOfWrite, forward, session};
 
 pub(crate) struct Connection {
     sandbox: Sandbox,
@@ -20,6 +20,7 @@ pub(crate) struct Connection {
     account: Account,
     tasks: Tasks,
     sessions: HashMap<ChannelId, AbortHandle>,
+    remote_forwards: HashMap<u32, AbortHandle>,
 }
 
 impl Connection {
@@ -31,6 +32,7 @@ impl Connection {
             account: Account::default(),
             tasks: Tasks::new(),
             sessions: HashMap::new(),
+            remote_forwards: HashMap::new(),
         }
     }
 }
@@ -105,6 +107,46 @@ impl Handler for Connection {
             }
         });
         Ok(())
+    }
+
+    async fn tcpip_forward(
+        &mut self,
+        address: &str,
+        port: &mut u32,
+        ssh: &mut Session,
+    ) -> Result<bool, Error> {
+        let listener = match Box::pin(forward::listen(&self.sandbox, *port)).await {
+            Ok(listener) => listener,
+            Err(problem) => {
+                (self.warn)(&problem);
+                return Ok(false);
+            }
+        };
+        *port = listener.forward().port();
+        let serving = forward::serve_remote(listener, address.to_owned(), ssh.handle(), self.warn);
+        let task = self.tasks.spawn("ssh remote forwarding", OnExit::Log, serving);
+        self.remote_forwards.insert(*port, task);
+        Ok(true)
+    }
+
+    async fn cancel_tcpip_forward(
+        &mut self,
+        _: &str,
+        port: u32,
+        _: &mut Session,
+    ) -> Result<bool, Error> {
+        Ok(self.remote_forwards.remove(&port).inspect(AbortHandle::abort).is_some())
+    }
+
+    async fn agent_request(&mut self, _: ChannelId, ssh: &mut Session) -> Result<bool, Error> {
+        let Account { user, agent_socket, .. } = &self.account;
+        if agent_socket.get().is_none() {
+            match Box::pin(agent::start(&self.sandbox, user, ssh.handle())).await {
+                Ok(path) => _ = agent_socket.set(path),
+                Err(error) => (self.warn)(&format!("cannot forward the agent: {error}")),
+            }
+        }
+        Ok(agent_socket.get().is_some())
     }
 
     async fn pty_request(

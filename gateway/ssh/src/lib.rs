@@ -4,6 +4,7 @@
 //! stream must be private to the caller, such as the pipes of a `ProxyCommand`.
 
 mod account;
+mod agent;
 mod connection;
 mod end_of_write;
 mod forward;

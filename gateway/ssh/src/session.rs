@@ -79,6 +79,8 @@ async fn run(
             _ => {}
         }
     }
+    let agent_socket = account.agent_socket.get().cloned();
+    command.env.extend(agent_socket.map(|path| ("SSH_AUTH_SOCK".to_owned(), path)));
     Box::pin(run_command(sandbox, command, messages, output, end_of_write)).await
 }
 

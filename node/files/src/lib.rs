@@ -7,6 +7,7 @@ mod archive;
 mod attributes;
 mod failure;
 mod info;
+mod listen;
 mod messages;
 mod mounts;
 mod operations;
@@ -60,6 +61,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
         Operation::Remove => return operations::remove(&path, start.recursive),
         Operation::Watch => return watch::run(&path, start.recursive, &users, input, out),
         Operation::Sftp => return sftp::serve(&path, &users, input, out),
+        Operation::Listen => return listen::serve(&path, &users, input, out),
         Operation::Stat => path,
         Operation::Write => write::file(&path, start, owner, input).map(|()| path)?,
         Operation::MakeDirectory => write::directory(&path, start.mode, owner).map(|()| path)?,
@@ -92,6 +94,7 @@ fn failure_prefix(start: &Start) -> String {
         Operation::Remove => format!("cannot remove {path:?}"),
         Operation::Watch => format!("cannot watch {path:?}"),
         Operation::Sftp => format!("cannot serve SFTP in {path:?}"),
+        Operation::Listen => format!("cannot listen on {path:?}"),
         Operation::Pack | Operation::Unpack => format!("cannot copy {path:?}"),
         Operation::Unspecified => "unknown file operation".to_owned(),
     }

@@ -22,7 +22,7 @@ use std::{
 use boss_base::archive::{Place, Totals};
 use bytes::Bytes;
 use tokio::{
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
     sync::{Mutex, watch},
     task::JoinSet,
 };
@@ -37,6 +37,7 @@ use self::{
     reaper::Reaper,
 };
 use crate::{
+    listener::{self, Listener},
     mux,
     process::Io,
     protocol::{self, Exec, Exit, Failure, FailureKind, Usage, machine::Action},
@@ -256,6 +257,10 @@ impl Backend for Call {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
+    }
+
+    async fn listen(&self, port: u16) -> Result<Listener, Failure> {
+        Ok(listener::bind(TcpSocket::new_v4()?, port)?)
     }
 
     async fn pack(&self, path: String, io: Io) -> Result<Totals, Failure> {

@@ -55,6 +55,16 @@ pub async fn dial<S: ByteStream>(stream: S, address: SocketAddr) -> Result<S, Fa
     open(stream, "dial", Frame::Dial(address.to_string())).await
 }
 
+/// Turns `stream` into the announcements of a [listener](crate::listener).
+pub async fn listen<S: ByteStream>(stream: S, port: u16) -> Result<S, Failure> {
+    open(stream, "listen", Frame::Listen(port.into())).await
+}
+
+/// Turns `stream` into a connection that a listener has announced.
+pub async fn accept<S: ByteStream>(stream: S, number: u64) -> Result<S, Failure> {
+    open(stream, "listen", Frame::Accept(number)).await
+}
+
 /// Turns `stream` into the connection for one file operation.
 pub async fn files<S: ByteStream>(stream: S, request: Bytes) -> Result<S, Failure> {
     open(stream, "files", Frame::Files(request)).await

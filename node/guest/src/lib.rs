@@ -10,6 +10,7 @@ pub mod process;
 pub mod protocol;
 
 pub mod client;
+pub mod listener;
 pub mod server;
 
 pub mod relay;

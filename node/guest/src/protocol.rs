@@ -18,10 +18,10 @@ use rustix::process::Resource;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The protocol version. It is incremented in each release that adds a feature.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 /// The calls that this release supports.
-pub const FEATURES: [&str; 9] =
-    ["exec", "main", "signal", "dial", "pack", "unpack", "files", "usage", "machine"];
+pub const FEATURES: [&str; 10] =
+    ["exec", "main", "signal", "dial", "pack", "unpack", "files", "usage", "machine", "listen"];
 /// The maximum amount of data in one frame.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum number of unacknowledged input frames. The server buffers that many, so it can
@@ -39,7 +39,7 @@ const MESSAGE_CHARS_MAX: usize = 3_000;
 struct Envelope {
     #[prost(
         oneof = "Frame",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 40, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 20, 21, 22, 23, 40, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67"
     )]
     frame: Option<Frame>,
 }
@@ -74,6 +74,12 @@ pub enum Frame {
     /// Call: act on the VM itself.
     #[prost(message, tag = "9")]
     Machine(Box<machine::Request>),
+    /// Call: listen on this loopback port. See [`crate::listener`] for what follows [`Frame::Done`].
+    #[prost(uint32, tag = "10")]
+    Listen(u32),
+    /// Call: take the connection with this number. After [`Frame::Done`] the connection carries its bytes.
+    #[prost(uint64, tag = "11")]
+    Accept(u64),
 
     /// A chunk of input, subject to [`WINDOW`].
     #[prost(bytes = "bytes", tag = "20")]

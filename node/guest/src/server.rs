@@ -12,6 +12,7 @@ use tokio::{
 };
 
 use crate::{
+    listener::{self, Listener},
     process::{self, Caller, Control, Input, Io, Output},
     protocol::{
         self, CALL_BYTES_MAX, CHUNK_BYTES, Exec, Exit, FEATURES, Failure, FailureKind, Frame,
@@ -55,6 +56,11 @@ pub trait Backend: Send + Sync + 'static {
         _address: SocketAddr,
     ) -> impl Future<Output = Result<Connection, Failure>> + Send {
         async { Err(Failure::unsupported("port forwarding")) }
+    }
+
+    /// Listens on a port of the sandbox's loopback interface.
+    fn listen(&self, _port: u16) -> impl Future<Output = Result<Listener, Failure>> + Send {
+        async { Err(Failure::unsupported("reverse port forwarding")) }
     }
 
     /// Sends a tar archive of a path as standard output.
@@ -162,6 +168,11 @@ async fn dispatch(mut stream: impl ByteStream, backend: &impl Backend) -> io::Re
             Ok(address) => return splice(stream, backend.dial(address).await).await,
             Err(_) => Frame::Failure(Failure::new(FailureKind::Other, "invalid address")),
         },
+        Some(Frame::Listen(port @ 1..=0xffff)) => match backend.listen(port as u16).await {
+            Ok(listener) => return listener::announce(stream, listener).await,
+            Err(failure) => Frame::Failure(failure),
+        },
+        Some(Frame::Accept(number)) => return splice(stream, listener::take(number)).await,
         Some(Frame::Files(request)) => return splice(stream, backend.files(request).await).await,
         Some(Frame::Machine(request)) => {
             backend.machine(*request).await.map_or_else(Frame::Failure, Frame::MachineDone)

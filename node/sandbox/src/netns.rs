@@ -26,6 +26,11 @@ impl NetworkNamespace {
         open_namespace(running, "net").map(Self)
     }
 
+    /// Opens the network namespace that is mounted at `path`.
+    pub fn open(path: &std::path::Path) -> io::Result<Self> {
+        File::open(path).map(Self)
+    }
+
     /// Opens the network namespace of the calling thread.
     pub fn current() -> io::Result<Self> {
         Ok(Self(File::open("/proc/thread-self/ns/net")?))

@@ -37,6 +37,13 @@ impl Sandbox {
         self.dir().is_some_and(|dir| boss_sandbox::commands::any_running(&dir))
     }
 
+    /// Returns once the sandbox is not running.
+    pub(crate) async fn wait_for_exit(&self) {
+        if let Ok(Some(mut monitor)) = self.connect().await {
+            while let Ok(Some(_)) = monitor.next().await {}
+        }
+    }
+
     /// Connects to the sandbox's monitor, which reports when the log grows. Returns `None` if the
     /// sandbox is not running.
     pub(crate) async fn connect(&self) -> io::Result<Option<Connection>> {

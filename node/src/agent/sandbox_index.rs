@@ -16,6 +16,7 @@ use super::{
     freezes::Freezes,
     memory::MemoryState,
     metrics::UsageRecorder,
+    reverse_ports::ReversePorts,
     sandbox::Sandbox,
 };
 
@@ -72,6 +73,10 @@ pub struct SandboxIndex {
     pub(crate) usage: UsageRecorder,
     /// The measured memory of the node.
     pub(crate) memory: MemoryState,
+    /// The records of pods; unset on a simulated node.
+    pub(crate) records: Arc<OnceLock<crate::records::Records>>,
+    /// The ports of reverse forwards.
+    pub(crate) reverse_ports: ReversePorts,
     /// Asks the engine for the files of stopped containers.
     pub(crate) file_requests: Arc<OnceLock<mpsc::Sender<stopped_files::Request>>>,
 }

@@ -17,6 +17,7 @@ use std::{
 };
 
 pub use boss_base::archive::{Place, Totals};
+pub use boss_guest::listener::Listener;
 pub use boss_sandbox::{
     cgroup::Usage,
     commands::{Control, Refusal, record::Record},
@@ -30,6 +31,7 @@ use tokio::{
     sync::mpsc,
 };
 
+pub(crate) use self::namespaces::listen_in;
 pub use self::{
     namespaces::NamespaceGuest,
     noop::NoGuest,
@@ -62,6 +64,9 @@ pub trait Guest: Send + Sync + 'static {
 
     /// Opens a TCP connection as a process in the sandbox would. The caller sets the timeout.
     fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>>;
+
+    /// Listens on a TCP port of 127.0.0.1 in the sandbox. The caller sets the timeout.
+    fn listen(&self, port: u16) -> BoxFuture<'_, Result<Listener, DialError>>;
 
     /// Sends a tar archive of a path in the sandbox, which may have ended. Reads with the permissions of [`Guest::open`].
     fn pack<'a>(

@@ -149,6 +149,7 @@ macro_rules! group {
         cases!(ports: [
             a_loopback_port_answers_in_full_after_the_caller_has_half_closed,
             a_closed_port_is_distinguished_from_a_stopped_sandbox,
+            a_listener_gets_the_connections_of_the_sandbox,
         ]);
     };
     (usage) => {

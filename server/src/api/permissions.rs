@@ -123,6 +123,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Pods/Attach", Access::Permission { verb: "create", subresource: "attach" }),
     ("/boss.v1.Pods/Copy", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Pods/PortForward", Access::Permission { verb: "create", subresource: "exec" }),
+    ("/boss.v1.Pods/ReverseForward", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Commands/Start", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Commands/Follow", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Commands/Get", Access::Permission { verb: "create", subresource: "exec" }),
@@ -137,10 +138,16 @@ const METHODS: &[(&str, Access)] = &[
     // The permission is on pods. Nodes are listed only for callers who may list them.
     ("/boss.v1.Accounting/GetDiskUsage", permission("list")),
     ("/boss.v1.Accounting/GetNodeQuota", Access::Agent),
+    // The permission is on pods. Commands and output also require that of exec.
+    ("/boss.v1.History/List", permission("list")),
+    ("/boss.v1.History/Get", permission("list")),
+    ("/boss.v1.History/Replicate", Access::Agent),
     // Nodes are listed only for callers who may list them.
     ("/boss.v1.Placement/Explain", permission("get")),
     // The permission is on pods. The position of one pod requires `get` instead.
     ("/boss.v1.Placement/ListQueue", permission("list")),
+    // On the pods of the namespace.
+    ("/boss.v1.LifecycleEvents/List", permission("list")),
     // Node names and messages are included only for callers who may list nodes.
     ("/boss.v1.SandboxClasses/List", Access::Authenticated),
     ("/boss.v1.Discovery/ListCustomResources", Access::Authenticated),
@@ -206,6 +213,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.peer.v1.Forward/TakeSnapshot", Access::Server),
     ("/boss.peer.v1.Forward/ProveSealingKey", Access::Server),
     ("/boss.peer.v1.Forward/FindAccessToken", Access::Server),
+    ("/boss.peer.v1.Forward/ReadLifecycleLog", Access::Server),
 ];
 
 /// The routes of the plain HTTP port for health and metrics. No other routes exist. They are
@@ -265,7 +273,7 @@ pub enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 26] = [
+const ALWAYS_AUDITED: [&str; 27] = [
     "/boss.v1.Cluster/Backup",
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
@@ -281,6 +289,7 @@ const ALWAYS_AUDITED: [&str; 26] = [
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
+    "/boss.v1.Pods/ReverseForward",
     "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
@@ -319,6 +328,7 @@ const STREAMS: &[&str] = &[
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
+    "/boss.v1.Pods/ReverseForward",
     "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
@@ -365,7 +375,10 @@ pub fn flow_class(method: &str) -> FlowClass {
     if [
         "/boss.v1.Auth/",
         "/boss.v1.Accounting/",
+        "/boss.v1.History/List",
+        "/boss.v1.History/Get",
         "/boss.v1.Placement/",
+        "/boss.v1.LifecycleEvents/",
         "/boss.v1.SandboxClasses/",
         "/boss.v1.Discovery/",
         "/boss.v1.Tokens/Review",
@@ -377,6 +390,9 @@ pub fn flow_class(method: &str) -> FlowClass {
     }
     // These calls mostly wait, and queue each of their writes themselves.
     if method.starts_with("/boss.v1.Sandboxes/") || method.starts_with("/boss.v1.Builds/") {
+        return FlowClass::Watch;
+    }
+    if method == "/boss.v1.Pods/ReverseForward" {
         return FlowClass::Watch;
     }
     if method.starts_with("/boss.v1.Pools/") {
@@ -583,10 +599,14 @@ mod tests {
             "/boss.v1.Accounting/GetUsage",
             "/boss.v1.Accounting/GetDiskUsage",
             "/boss.v1.Accounting/GetNodeQuota",
+            "/boss.v1.History/List",
+            "/boss.v1.History/Get",
+            "/boss.v1.History/Replicate",
             "/boss.v1.Sandboxes/ReadEgressLog",
             "/boss.v1.Sandboxes/ConfirmMembership",
             "/boss.v1.Placement/Explain",
             "/boss.v1.Placement/ListQueue",
+            "/boss.v1.LifecycleEvents/List",
             "/boss.v1.SandboxClasses/List",
             "/boss.v1.Discovery/ListCustomResources",
             "/boss.v1.Cluster/Status",

@@ -97,6 +97,7 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
             client: client.clone(),
             access: Access::Callers(host()),
             settings: services.compat.clone(),
+            reverse: Default::default(),
             clock: clock.clone(),
             tasks: tasks.clone(),
         },

@@ -7,6 +7,7 @@ mod exec_options;
 mod files;
 mod node_calls;
 mod port_forward;
+mod reverse;
 mod webhooks;
 
 use std::{future, sync::Arc, time::Duration};
@@ -43,7 +44,7 @@ use super::{
     access::{PodAccess, PodOperation, relay_until_revoked},
     exec_session::ExecSession,
     streams::StreamHolder,
-    tunnels::Dial,
+    tunnels::{Dial, PodConnection},
     waking::{self, IfHibernated},
 };
 use crate::{
@@ -94,6 +95,7 @@ impl Pods for PodsService {
     type AttachStream = ResponseStream<AttachResponse>;
     type CopyStream = ResponseStream<CopyResponse>;
     type PortForwardStream = ResponseStream<PortForwardResponse>;
+    type ReverseForwardStream = ResponseStream<v1::ReverseForwardEvent>;
 
     async fn logs(
         &self,
@@ -240,11 +242,13 @@ impl Pods for PodsService {
         mut request: Request<Streaming<PortForwardRequest>>,
     ) -> Result<Response<Self::PortForwardStream>, Status> {
         let caller = Caller::from_request(&request)?;
-        let start = read_start(request.get_mut(), |request| match request.body {
-            Some(port_forward_request::Body::Start(start)) => Some(start),
-            _ => None,
-        });
-        let start = start.await?;
+        let start = match read_start(request.get_mut(), |request| request.body).await? {
+            port_forward_request::Body::Start(start) => start,
+            port_forward_request::Body::Accept(accept) => {
+                return Box::pin(self.accept_reverse(caller, accept, request)).await;
+            }
+            _ => return Err(missing_start_error().into()),
+        };
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         let is_udp = start.port == 0 && start.udp_port != 0;
         let (number, suffix) = if is_udp { (start.udp_port, "/udp") } else { (start.port, "") };
@@ -277,13 +281,6 @@ impl Pods for PodsService {
             return Err(Error::invalid("start.port", problem, "use a port from 1 to 65535").into());
         };
         self.check_webhooks(&authorized, webhooks::Connection::PortForward { port }).await?;
-        let (header, credit) = FLOW_CONTROL_HEADER;
-        let has_flow_control = request.metadata().get(header).is_some_and(|value| value == credit);
-        let input = after_start(request.into_inner(), |request| match &request.body {
-            Some(port_forward_request::Body::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
-            Some(port_forward_request::Body::End(_)) => true,
-            Some(port_forward_request::Body::Start(_)) | None => false,
-        });
         let dial = authorized.dial(port);
         let connection_result =
             match connection_result.filter(|_| early_dial.as_ref() == Some(&dial)) {
@@ -293,9 +290,15 @@ impl Pods for PodsService {
             };
         let connection = connection_result
             .map_err(|error| port_forward::dial_error_to_status(error, &pod, port))?;
-        let revoked = self.until_revoked(authorized.access);
-        let call = PortForward { connection, requests: input, has_flow_control, revoked };
+        let call = self.port_call(authorized, connection, request);
         Ok(Response::new(call.start(self.sessions.tasks())))
+    }
+
+    async fn reverse_forward(
+        &self,
+        request: Request<v1::ReverseForwardRequest>,
+    ) -> Result<Response<Self::ReverseForwardStream>, Status> {
+        Box::pin(reverse::start(self.clone(), request)).await.map(Response::new)
     }
 
     async fn usage(
@@ -474,6 +477,25 @@ impl PodsService {
         }
         let exec_user = ExecUser { pod: &record.object, container, user };
         Ok(exec_user.check(&view, &access.identity(), self.reads.sealer())?)
+    }
+
+    /// Pairs the rest of a `PortForward` call with the connection.
+    fn port_call(
+        &self,
+        authorized: AuthorizedPod,
+        connection: PodConnection,
+        request: Request<Streaming<PortForwardRequest>>,
+    ) -> PortForward {
+        let (header, credit) = FLOW_CONTROL_HEADER;
+        let has_flow_control = request.metadata().get(header).is_some_and(|value| value == credit);
+        let input = after_start(request.into_inner(), |request| match &request.body {
+            Some(port_forward_request::Body::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
+            Some(port_forward_request::Body::End(_)) => true,
+            Some(port_forward_request::Body::Start(_) | port_forward_request::Body::Accept(_))
+            | None => false,
+        });
+        let revoked = self.until_revoked(authorized.access);
+        PortForward { connection, requests: input, has_flow_control, revoked }
     }
 
     /// Runs a program, in an exec session if the request names one.

@@ -164,6 +164,14 @@ fn request_for(method: &str) -> Bytes {
             PortForwardRequest { body: Some(port_forward_request::Body::Start(start)) }
                 .encode_to_vec()
         }
+        "ReverseForward" => boss_proto::v1::ReverseForwardRequest {
+            namespace: "default".to_owned(),
+            name: "thing".to_owned(),
+            port: 80,
+            id: "0123456789abcdef".to_owned(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
         "Attach" => {
             let namespace = "default".to_owned();
             let name = "thing".to_owned();

@@ -1,14 +1,14 @@
 //! Benchmarks opening one more connection to a pod while many are open, alternating with a direct
-//! connection.
+//! connection, and a request on an open connection of a reverse forward.
 
 use std::{error::Error, fmt, net::Ipv4Addr, thread, time::Duration};
 
 use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     echo_server::EchoServer,
-    manifests::shell_pod,
+    manifests::{NAMESPACE, shell_pod},
 };
-use boss_client::Client;
+use boss_client::{Client, Sandbox, reverse::Mapping};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -74,7 +74,7 @@ fn measure_single_threaded(
     echo: &EchoServer,
     open: usize,
     runs: usize,
-) -> BenchResult<[String; 4]> {
+) -> BenchResult<[String; 6]> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let client = {
         let _entered = runtime.enter();
@@ -89,7 +89,7 @@ async fn measure(
     echo: &EchoServer,
     open: usize,
     runs: usize,
-) -> BenchResult<[String; 4]> {
+) -> BenchResult<[String; 6]> {
     let opening =
         stream::iter(0..open).map(|_| client.port_forward(echo.port_forward_request(POD)));
     let _open: Vec<_> = opening.buffer_unordered(OPEN_CONCURRENCY).try_collect().await?;
@@ -99,6 +99,7 @@ async fn measure(
         tunnelled.push(sample_tunnel(client, echo).await?);
         direct.push(sample_direct(echo).await?);
     }
+    let [reverse, plain] = Box::pin(measure_reverse(client, echo, runs)).await?;
     Ok([
         format_row("tunnel, until it is open", tunnelled.iter().map(|sample| sample.open)),
         format_row(
@@ -107,7 +108,40 @@ async fn measure(
         ),
         format_row("direct, until it is open", direct.iter().map(|sample| sample.open)),
         format_row("direct, until a byte is back", direct.iter().map(|sample| sample.first_byte)),
+        format_row("reverse forward, 1 KiB echo", reverse.into_iter()),
+        format_row("direct, 1 KiB echo", plain.into_iter()),
     ])
+}
+
+/// Times round trips on two open connections: through a reverse forward, and direct.
+async fn measure_reverse(
+    client: &Client,
+    echo: &EchoServer,
+    runs: usize,
+) -> BenchResult<[Vec<Duration>; 2]> {
+    let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+    let listener = Sandbox::named(client, NAMESPACE, POD).listen(port).await?;
+    let mapping: Mapping = format!("{port}:127.0.0.1:{}", echo.port).parse()?;
+    let measuring = async {
+        let connect = |port: u16| TcpStream::connect((Ipv4Addr::LOCALHOST, port));
+        let mut streams = [connect(port).await?, connect(echo.port).await?];
+        let mut times = [Vec::new(), Vec::new()];
+        let mut request = [0; 1024];
+        for run in 0..=runs {
+            for (stream, times) in streams.iter_mut().zip(&mut times) {
+                let start = Instant::now();
+                stream.write_all(&request).await?;
+                stream.read_exact(&mut request).await?;
+                // The first request also waits for the client to accept the connection.
+                times.extend((run > 0).then(|| start.elapsed()));
+            }
+        }
+        BenchResult::Ok(times)
+    };
+    tokio::select! {
+        error = mapping.serve(listener, |_| ()) => Err(error.into()),
+        times = measuring => times,
+    }
 }
 
 async fn sample_tunnel(client: &Client, echo: &EchoServer) -> BenchResult<Sample> {

@@ -110,6 +110,24 @@ ports() {
     wait "$client"
 }
 
+# Follows `ports`, whose echo server it reaches through the client.
+remote_ports() {
+    local options=(-o ExitOnForwardFailure=yes -L 127.0.0.1:7002:localhost:7000)
+    ssh "${options[@]}" -R 7003:127.0.0.1:7002 box.boss busybox nc 127.0.0.1 7003 <data >echoed
+    cmp data echoed
+    fails 0 'Allocated port' ssh -o LogLevel=INFO -R 0:127.0.0.1:7002 box.boss true
+    fails 255 'in use' ssh "${options[@]}" -R 7000:127.0.0.1:7002 box.boss true
+}
+
+agent() {
+    ssh-keygen -q -t ed25519 -N '' -C forwarded -f agent-key
+    ssh-agent bash -ec 'ssh-add agent-key; ssh -F ssh_config -A box.boss "$0"' \
+        'ssh-add -L >key.pub && ssh-add -T key.pub && cat key.pub && stat -c %a "${SSH_AUTH_SOCK%/*}"' >listed
+    [ "$(<listed)" = "$(<agent-key.pub)"$'\n700' ]
+    fails 2 'authentication agent' ssh box.boss ssh-add -l
+    bossctl exec box -- sh -c 'while ls -d /tmp/ssh-*; do sleep 0.05; done'
+}
+
 permissions() {
     for subject in '/sh: OK' 'default sftp'; do
         until [[ "$(bossctl audit search --object box)" = *$subject* ]]; do sleep 0.1; done

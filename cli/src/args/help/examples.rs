@@ -157,6 +157,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Forward local port 8080 to port 80 of a pod", "web 8080:80"),
             ("Forward to a Service's port", "service/web 8080:80"),
             ("Forward a free local port to a Deployment", "deployment/db :5432"),
+            ("Let the pods of a job call local port 8000", "--reverse -l job=train 8000"),
         ],
     ),
     (
@@ -259,6 +260,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         "df",
         &[("Show what this namespace stores", ""), ("Show everything on a node", "--node node-1")],
     ),
+    ("history", &[("List the sandboxes of a run", "-l run=42"), ("Show why one ended", "web")]),
     ("queue", &[("Show what every namespace is waiting for", "-A")]),
     ("why", &[("Explain why a pod is pending", "web")]),
     ("explain", &[("Show the fields of a container", "pod.spec.containers")]),

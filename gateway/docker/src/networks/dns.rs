@@ -1,6 +1,6 @@
 //! A container's DNS settings and extra hosts.
 
-use boss_proto::{network_groups, v1};
+use boss_proto::{network_groups, streams::AWAITS_REVERSE_FORWARDS, v1};
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
@@ -10,6 +10,10 @@ use crate::{
     error::{Error, Result},
     local_node, request,
 };
+
+const HOST_NAME: &str = "host.docker.internal";
+/// The address on which reverse forwards listen.
+const LOOPBACK: &str = "127.0.0.1";
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -21,12 +25,18 @@ struct HostConfig {
 }
 
 pub(super) async fn configure(engine: &Engine, container: &mut Container) -> Result<()> {
-    let host: HostConfig = request::parse(&container.config["HostConfig"])?;
+    let mut host: HostConfig = request::parse(&container.config["HostConfig"])?;
     let pod = &mut *container.pod;
+    let has_forwards = join_reverse_forwards(engine, pod);
+    let names_host = |entry: &String| entry.split([':', '=']).next() == Some(HOST_NAME);
+    if has_forwards && !host.extra_hosts.iter().any(names_host) {
+        host.extra_hosts.push(format!("{HOST_NAME}:{LOOPBACK}"));
+    }
     for entry in &host.extra_hosts {
         let invalid = || Error::invalid(format!("HostConfig.ExtraHosts: {entry:?} is not HOST:IP"));
         let (name, address) = entry.split_once([':', '=']).ok_or_else(invalid)?;
         let ip = match address {
+            "host-gateway" if has_forwards => LOOPBACK.to_owned(),
             "host-gateway" => host_gateway(engine, pod).await?,
             address => address.trim_matches(['[', ']']).to_owned(),
         };
@@ -48,6 +58,21 @@ pub(super) async fn configure(engine: &Engine, container: &mut Container) -> Res
     }
     spec.dns_config = Some(config).filter(|config| *config != v1::DnsConfig::default());
     check_name_servers(pod)
+}
+
+/// Marks the pod for the reverse forwards, and returns whether it gets any. On the host network,
+/// their ports would be open to the whole node.
+fn join_reverse_forwards(engine: &Engine, pod: &mut v1::Pod) -> bool {
+    let network = pod.spec.as_ref().and_then(|spec| spec.network.as_ref());
+    if engine.reverse.label.is_none() || network.is_some_and(|network| network.mode == "host") {
+        return false;
+    }
+    let forwards = engine.reverse.forwards.iter();
+    let ports: Vec<String> = forwards.map(|forward| forward.port().to_string()).collect();
+    let metadata = pod.metadata.get_or_insert_default();
+    metadata.labels.extend(engine.reverse.label.clone());
+    metadata.annotations.insert(AWAITS_REVERSE_FORWARDS.to_owned(), ports.join(","));
+    true
 }
 
 /// Refuses other name servers together with aliases, which only the node's DNS server resolves.

@@ -162,6 +162,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     };
     let metadata = pod.metadata.get_or_insert_default();
     metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
+    metadata.labels.extend(call.api.0.config.reverse.label.clone());
     metadata.annotations.insert(
         RECORD_ANNOTATION.to_owned(),
         serde_json::to_string(&record).expect("the record is serializable"),
@@ -261,6 +262,7 @@ pub(super) async fn start_template(
         defaults.command(["/bin/bash", "-l", "-c", text].map(str::to_owned).into(), "")
     };
     if !start_command.is_empty() {
+        api.0.config.reverse.ready(&sandbox.key().name).await;
         let command = Command { background: true, ..shell(start_command) };
         let labels = [("e2b.template".to_owned(), "start".to_owned())].into();
         let records = retry(|| sandbox.commands()).await?;

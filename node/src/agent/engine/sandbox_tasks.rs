@@ -12,6 +12,7 @@ use boss_proto::{
     intent::{Reason, SandboxClass},
     key::Key,
     object::Resource,
+    streams::AWAITS_REVERSE_FORWARDS,
     v1,
 };
 use boss_sandbox::{
@@ -142,7 +143,7 @@ impl SandboxTasks {
         });
     }
 
-    pub(crate) fn start(&self, pod: &mut Pod, index: usize) {
+    pub(crate) fn start(&self, pod: &mut Pod, index: usize, desired: Option<&Arc<v1::Pod>>) {
         let values = std::mem::take(&mut pod.containers[index].values);
         let Some(sandbox) = pod.sandbox(index) else { return };
         let reply = self.reply(pod, sandbox.id.attempt);
@@ -150,11 +151,19 @@ impl SandboxTasks {
         // nothing to stop, and the sandbox of a deleted pod would run forever.
         let lock = serial::enqueue(&pod.serial);
         let providers = self.settings.providers.clone();
+        let ports = self.settings.index.reverse_ports.clone();
+        let awaited_ports = desired
+            .and_then(|pod| pod.metadata.as_ref()?.annotations.get(AWAITS_REVERSE_FORWARDS))
+            .cloned();
         self.spawn("start", async move {
             let _guard = lock.await;
+            if let Some(numbers) = awaited_ports {
+                ports.wait_for(&reply.uid, &numbers).await;
+            }
             let mut timer = PhaseTimer::start(sandbox.runtime.description().class());
             let _slot = providers.start_slot(&*sandbox.runtime).await;
-            let progress = match sandbox.runtime.start(&sandbox.id, &values).await {
+            let start = sandbox.runtime.start(&sandbox.id, &values);
+            let progress = match ports.around_start(&sandbox, start).await {
                 Ok(running) => {
                     timer.finish("start");
                     Progress::Started(running)

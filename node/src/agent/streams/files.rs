@@ -52,10 +52,11 @@ async fn run(
 ) -> Result<(), SandboxFailure> {
     let start =
         FileStart::decode(request.clone()).map_err(|error| failure(SANDBOX_ERROR, error))?;
-    let is_long_lived = matches!(start.operation(), Operation::Watch | Operation::Sftp);
+    let is_long_lived =
+        matches!(start.operation(), Operation::Watch | Operation::Sftp | Operation::Listen);
     let _slot = match start.operation() {
         Operation::Watch => WATCHES.try_acquire(&call.uid),
-        Operation::Sftp => SFTP_SESSIONS.try_acquire(&call.uid),
+        Operation::Sftp | Operation::Listen => SFTP_SESSIONS.try_acquire(&call.uid),
         _ => OPERATIONS.acquire(&call.uid).await,
     }?;
     let _busy = call.wake().await?;
@@ -74,7 +75,7 @@ async fn run(
         // or SFTP when the sandbox exits, or it would keep the sandbox's mounts alive.
         tokio::select! {
             () = copying => {}
-            () = wait_for_exit(sandbox), if is_long_lived => {}
+            () = sandbox.wait_for_exit(), if is_long_lived => {}
         }
         let _ = to_guest.shutdown().await;
         pending().await
@@ -108,13 +109,7 @@ async fn relay(
     }
     // There was no final response. Report the sandbox's exit if that is the cause; otherwise the
     // server reports an interrupted connection.
-    tokio::time::timeout(MONITOR_EXIT_TIMEOUT, wait_for_exit(sandbox))
+    tokio::time::timeout(MONITOR_EXIT_TIMEOUT, sandbox.wait_for_exit())
         .await
         .map_or(Ok(()), |()| Err(ended()))
-}
-
-async fn wait_for_exit(sandbox: &Sandbox) {
-    if let Ok(Some(mut monitor)) = sandbox.connect().await {
-        while let Ok(Some(_)) = monitor.next().await {}
-    }
 }

@@ -56,6 +56,12 @@ async fn connect(index: &SandboxIndex, target: Target) -> Result<(Connection, Bu
     let Target { pod_uid, address, port } = target;
     let woken = index.wake(&pod_uid.as_str().into()).await;
     let busy = woken.map_err(|error| Refusal::Failed(error.to_string()))?;
+    // A pod with public ports must not publish the target of a reverse forward.
+    if address.is_none_or(|address| address.is_loopback())
+        && index.reverse_ports.is_listening(&pod_uid.as_str().into(), port).await
+    {
+        return Err(Refusal::PortClosed);
+    }
     for sandbox in executions_latest_first(index, pod_uid).unwrap_or_default() {
         let guest = sandbox.guest();
         let dialled = match address {

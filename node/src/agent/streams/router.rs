@@ -5,6 +5,7 @@ use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     accounting::CollectUsage,
     disk::DiskUsage,
+    history::{ReadRecord, StoreRecords},
     ids::Uid,
     streams::{
         Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Inventory, Logs,
@@ -27,7 +28,7 @@ use super::{
     images::ImageStream,
     latest,
     logs::LogStream,
-    network, ports, profile, tunnel, udp,
+    network, ports, profile, records, reverse, tunnel, udp,
     usage::UsageStream,
 };
 use crate::agent::{builds::Builds, sandbox::Sandbox, snapshots};
@@ -80,6 +81,8 @@ pub(super) fn route(name: &str) -> Option<Route> {
         Inventory::NAME => Stream(inventory),
         Logs::NAME => Stream(logs),
         Profile::NAME => Stream(profile::start),
+        ReadRecord::NAME => Stream(records::read),
+        StoreRecords::NAME => Stream(records::store),
         Usage::NAME => Stream(usage),
         Volumes::NAME => Stream(volumes),
         "builds" => Connection(|call, context| {
@@ -91,6 +94,7 @@ pub(super) fn route(name: &str) -> Option<Route> {
         "direct" => Connection(|call, context| tunnel::serve_direct(call, context).boxed()),
         "files" => Connection(|call, context| files::serve(call, context).boxed()),
         "pods" => Connection(|call, context| ports::serve(call, context).boxed()),
+        "reverse" => Connection(|call, context| reverse::serve(call, context).boxed()),
         "udp" => Connection(|call, context| udp::serve(call, context).boxed()),
         "snapshots" => Connection(|call, StreamContext { fetcher, index, tasks, .. }| {
             snapshots::calls::serve(call, fetcher, index, tasks).boxed()

@@ -18,10 +18,11 @@ use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 
+pub(crate) use self::dial::listen_in;
 use self::monitor::Monitor;
 use super::{
-    Connection, Control, DialError, Error, Guest, Io, Open, Outcome, Place, Query, Record, Totals,
-    Usage,
+    Connection, Control, DialError, Error, Guest, Io, Listener, Open, Outcome, Place, Query,
+    Record, Totals, Usage,
 };
 
 /// The guest of a process or container under a monitor.
@@ -67,6 +68,10 @@ impl Guest for NamespaceGuest {
 
     fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>> {
         Box::pin(dial::connect(&self.monitor, &self.helper, address))
+    }
+
+    fn listen(&self, port: u16) -> BoxFuture<'_, Result<Listener, DialError>> {
+        Box::pin(dial::listen(&self.monitor, &self.helper, port))
     }
 
     fn pack<'a>(

@@ -7,8 +7,8 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 
 use super::{
-    Connection, Control, DialError, Error, Guest, Io, Open, Outcome, Place, Query, Record, Totals,
-    Usage,
+    Connection, Control, DialError, Error, Guest, Io, Listener, Open, Outcome, Place, Query,
+    Record, Totals, Usage,
 };
 
 /// A guest that rejects every request.
@@ -37,6 +37,10 @@ impl Guest for NoGuest {
     }
 
     fn dial(&self, _address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>> {
+        Box::pin(async { Err(DialError::NotRunning) })
+    }
+
+    fn listen(&self, _port: u16) -> BoxFuture<'_, Result<Listener, DialError>> {
         Box::pin(async { Err(DialError::NotRunning) })
     }
 

@@ -7,6 +7,7 @@ use std::{
 
 use boss_guest::{
     SOCKET, client,
+    listener::{Accept, Accepting},
     process::{self, Caller},
     protocol::{self, Exec, Exit, Failure, FailureKind},
 };
@@ -14,11 +15,15 @@ use boss_sandbox::{control, files};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use prost::Message;
-use tokio::{net::UnixStream, sync::mpsc};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+    sync::mpsc,
+};
 
 use super::{
-    Connection, Control, DialError, Error, Guest, Io, NamespaceGuest, Open, Outcome, Output, Place,
-    Query, Record, StartError, Totals, Usage,
+    Connection, Control, DialError, Error, Guest, Io, Listener, NamespaceGuest, Open, Outcome,
+    Output, Place, Query, Record, StartError, Totals, Usage,
 };
 
 /// The timeout for requests that the guest serves from memory.
@@ -141,19 +146,16 @@ impl Guest for ProtocolGuest {
 
     fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>> {
         Box::pin(async move {
-            let stream = self.connect().await.map_err(|error| match error {
-                Error::Io(error) => DialError::Failed(error),
-                _ => DialError::NotRunning,
-            })?;
-            match client::dial(stream, address).await {
-                Ok(stream) => Ok(Box::new(stream) as Connection),
-                Err(failure) => Err(match failure.kind() {
-                    FailureKind::Refused => DialError::PortClosed,
-                    FailureKind::TimedOut => DialError::TimedOut,
-                    FailureKind::NotRunning | FailureKind::Lost => DialError::NotRunning,
-                    _ => DialError::Failed(io::Error::other(failure)),
-                }),
-            }
+            let stream = self.connect().await.map_err(connect_error)?;
+            Ok(Box::new(client::dial(stream, address).await.map_err(dial_error)?) as Connection)
+        })
+    }
+
+    fn listen(&self, port: u16) -> BoxFuture<'_, Result<Listener, DialError>> {
+        Box::pin(async move {
+            let stream = self.connect().await.map_err(connect_error)?;
+            let announcements = client::listen(stream, port).await.map_err(dial_error)?;
+            Ok(Box::new(GuestListener { guest: self.clone(), announcements }) as Listener)
         })
     }
 
@@ -220,6 +222,40 @@ impl Guest for ProtocolGuest {
                 Err(failure) => Err(guest_error(failure)),
             }
         })
+    }
+}
+
+/// The host's end of a listener in the guest.
+struct GuestListener {
+    guest: ProtocolGuest,
+    announcements: UnixStream,
+}
+
+impl Accept for GuestListener {
+    fn next(&mut self) -> Accepting<'_> {
+        Box::pin(async move {
+            let number = self.announcements.read_u64().await?;
+            let stream = self.guest.connect().await.map_err(io::Error::other)?;
+            let stream = client::accept(stream, number).await.map_err(io::Error::other)?;
+            self.announcements.write_u8(0).await?;
+            Ok(Box::new(stream) as boss_guest::server::Connection)
+        })
+    }
+}
+
+fn connect_error(error: Error) -> DialError {
+    match error {
+        Error::Io(error) => DialError::Failed(error),
+        _ => DialError::NotRunning,
+    }
+}
+
+fn dial_error(failure: Failure) -> DialError {
+    match failure.kind() {
+        FailureKind::Refused => DialError::PortClosed,
+        FailureKind::TimedOut => DialError::TimedOut,
+        FailureKind::NotRunning | FailureKind::Lost => DialError::NotRunning,
+        _ => DialError::Failed(io::Error::other(failure)),
     }
 }
 

@@ -12,9 +12,11 @@ use boss_base::{
 };
 use boss_client::{
     Client, Sandbox,
+    reverse::{ReverseEvent, ReverseListener},
     sandbox::{Command, Error, Event, ExitStatus, Process, Terminal},
 };
 use boss_guest::{
+    listener::{Accept, Accepting, Listener},
     process::{Control, Input, Io, Output},
     protocol::{CHUNK_BYTES, Exec, Exit, Failure, FailureKind, Usage},
     server::{Backend, Connection, Started},
@@ -74,6 +76,24 @@ impl RemoteBackend {
     }
 }
 
+/// A reverse forward from the remote cluster.
+struct RemoteListener(ReverseListener);
+
+impl Accept for RemoteListener {
+    fn next(&mut self) -> Accepting<'_> {
+        Box::pin(async move {
+            loop {
+                let event = self.0.next().await.map_err(std::io::Error::other)?;
+                if let ReverseEvent::Connection(incoming) = event
+                    && let Ok(stream) = incoming.accept().await
+                {
+                    return Ok(Box::new(stream) as Connection);
+                }
+            }
+        })
+    }
+}
+
 impl Backend for RemoteBackend {
     async fn exec(&self, exec: Exec, io: Io, started: Started) -> Exit {
         // The remote cluster's exec reports no PID.
@@ -95,6 +115,10 @@ impl Backend for RemoteBackend {
             ));
         }
         Ok(Box::new(self.sandbox.dial(address.port()).await.map_err(to_failure)?))
+    }
+
+    async fn listen(&self, port: u16) -> Result<Listener, Failure> {
+        Ok(Box::new(RemoteListener(self.sandbox.listen(port).await.map_err(to_failure)?)))
     }
 
     async fn pack(&self, path: String, io: Io) -> Result<Totals, Failure> {

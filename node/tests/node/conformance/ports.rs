@@ -63,3 +63,21 @@ pub(super) async fn a_closed_port_is_distinguished_from_a_stopped_sandbox(node: 
     node.stop(&spec.id, GRACE).await.unwrap();
     assert!(matches!(dial().await, Some(DialError::NotRunning)));
 }
+
+pub(super) async fn a_listener_gets_the_connections_of_the_sandbox(node: &Fixture) {
+    let (id, guest) = start_idle_sandbox(node, "ports-reverse").await;
+    let port = free_port();
+    let mut listener = guest.listen(port).await.unwrap();
+    assert!(matches!(guest.listen(port).await.err(), Some(DialError::Failed(_))));
+    let script = format!("printf ping | busybox nc 127.0.0.1 {port}");
+    let respond = async {
+        let mut connection = listener.next().await.unwrap();
+        let mut request = String::new();
+        connection.read_to_string(&mut request).await.unwrap();
+        connection.write_all(request.to_uppercase().as_bytes()).await.unwrap();
+        connection.shutdown().await.unwrap();
+    };
+    assert_eq!(tokio::join!(Box::pin(output_of(&*guest, &script)), respond).0, "PING");
+    node.stop(&id, GRACE).await.unwrap();
+    assert!(matches!(guest.listen(port).await.err(), Some(DialError::NotRunning)));
+}

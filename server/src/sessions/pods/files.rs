@@ -55,7 +55,7 @@ impl Files for PodsService {
             self.authorize_user(&authorized, &container, &start.user)?;
         }
         let contents = match start.operation() {
-            Operation::Write | Operation::Unpack | Operation::Sftp => {
+            Operation::Write | Operation::Unpack | Operation::Sftp | Operation::Listen => {
                 after_start(request.into_inner(), |request| match &request.body {
                     Some(RequestBody::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
                     Some(RequestBody::End(_)) => true,

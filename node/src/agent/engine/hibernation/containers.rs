@@ -85,10 +85,15 @@ impl Engine {
         }
         let lock = serial::enqueue(&pod.serial);
         let providers = self.deps.providers.clone();
+        let ports = self.deps.index.reverse_ports.clone();
+        let last = indexes.last().and_then(|index| pod.sandbox(*index));
         self.sandbox_tasks.spawn("restore pod", async move {
             let _guard = lock.await;
             let _slot = providers.start_slot(&*runtime).await;
             let results = runtime.restore_pod(&sandboxes).await;
+            if let Some(sandbox) = &last {
+                ports.listen_all(sandbox).await;
+            }
             let mut results: Vec<_> = replies.into_iter().zip(results).collect();
             // If some processes run, the pod is awake before it learns that others are lost.
             results.sort_by_key(|(_, result)| result.is_err());

@@ -1,4 +1,4 @@
-//! Connections from a sandbox's network namespace. A socket stays in the namespace in which it was created, so one thread enters
+//! Connections and listeners in a sandbox's network namespace. A socket stays in the namespace in which it was created, so one thread enters
 //! each namespace in turn and creates them all.
 
 mod namespace;
@@ -13,11 +13,12 @@ use std::{
     thread,
 };
 
+use boss_guest::listener::{Listener, bind};
 use boss_sandbox::netns::{NetworkNamespace, socket_helper, tcp_socket};
 use rustix::{io::Errno, net::AddressFamily};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
     sync::oneshot,
 };
 
@@ -37,7 +38,7 @@ static REQUESTS: LazyLock<mpsc::Sender<SocketRequest>> = LazyLock::new(|| {
 });
 
 struct SocketRequest {
-    namespace: Arc<Namespace>,
+    namespace: Arc<NetworkNamespace>,
     family: AddressFamily,
     reply: oneshot::Sender<io::Result<Socket>>,
 }
@@ -55,13 +56,7 @@ pub(super) async fn connect(
 ) -> Result<Connection, DialError> {
     let namespace = Namespace::for_sandbox(monitor).await?;
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = match socket_in(&namespace, family).await {
-        // The threads of a rootless agent cannot enter the namespace.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Box::pin(socket_helper::create(helper, &namespace.running, family)).await
-        }
-        socket => socket,
-    };
+    let socket = socket_for(&namespace, helper, family).await;
     let connected = establish(socket.map_err(DialError::Failed)?, address).await;
     let stream = connected.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::PortClosed,
@@ -87,10 +82,47 @@ async fn establish(socket: Socket, address: SocketAddr) -> io::Result<TcpStream>
     error.map_or(Ok(stream), Err)
 }
 
-async fn socket_in(namespace: &Arc<Namespace>, family: AddressFamily) -> io::Result<Socket> {
+pub(super) async fn listen(
+    monitor: &Monitor,
+    helper: &Path,
+    port: u16,
+) -> Result<Listener, DialError> {
+    let namespace = Namespace::for_sandbox(monitor).await?;
+    // The agent must not lend its privileges to the pod.
+    if namespace.is_agent_namespace && port < 1_024 {
+        let problem = "the pod is on the host network: use a port from 1024";
+        return Err(DialError::Failed(io::Error::other(problem)));
+    }
+    let socket = socket_for(&namespace, helper, AddressFamily::INET).await;
+    socket
+        .and_then(|socket| bind(TcpSocket::from_std_stream(socket), port))
+        .map_err(DialError::Failed)
+}
+
+/// Listens in the network namespace at `path`, which needs no process.
+pub(crate) async fn listen_in(path: &Path, port: u16) -> io::Result<Listener> {
+    let namespace = Arc::new(NetworkNamespace::open(path)?);
+    bind(TcpSocket::from_std_stream(socket_in(&namespace, AddressFamily::INET).await?), port)
+}
+
+async fn socket_for(
+    namespace: &Namespace,
+    helper: &Path,
+    family: AddressFamily,
+) -> io::Result<Socket> {
     if namespace.is_agent_namespace {
         return tcp_socket(family);
     }
+    match socket_in(&namespace.network, family).await {
+        // The threads of a rootless agent cannot enter the namespace.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Box::pin(socket_helper::create(helper, &namespace.running, family)).await
+        }
+        socket => socket,
+    }
+}
+
+async fn socket_in(namespace: &Arc<NetworkNamespace>, family: AddressFamily) -> io::Result<Socket> {
     let (reply, created) = oneshot::channel();
     let thread_exited =
         || io::Error::other("the thread that connects to pods has exited: restart the agent");
@@ -102,7 +134,7 @@ async fn socket_in(namespace: &Arc<Namespace>, family: AddressFamily) -> io::Res
 fn serve(requests: mpsc::Receiver<SocketRequest>) {
     let original = NetworkNamespace::current();
     for SocketRequest { namespace, family, reply } in requests {
-        let _ = reply.send(namespace.network.enter().and_then(|()| tcp_socket(family)));
+        let _ = reply.send(namespace.enter().and_then(|()| tcp_socket(family)));
         // Switch back, or the thread would keep the namespace of a deleted pod alive.
         let _ = original.as_ref().map(NetworkNamespace::enter);
     }

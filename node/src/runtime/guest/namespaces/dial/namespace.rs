@@ -24,7 +24,7 @@ type Namespaces = BTreeMap<PathBuf, Weak<Namespace>>;
 static OPEN_NAMESPACES: Mutex<Namespaces> = Mutex::new(BTreeMap::new());
 
 pub(super) struct Namespace {
-    pub(super) network: NetworkNamespace,
+    pub(super) network: Arc<NetworkNamespace>,
     /// The main process.
     pub(super) running: Running,
     /// Whether this is the agent's own namespace.
@@ -64,7 +64,7 @@ impl Namespace {
         let network = NetworkNamespace::for_process(running)?;
         Ok(Self {
             is_agent_namespace: network.is_current()?,
-            network,
+            network: Arc::new(network),
             running: running.clone(),
             main,
         })
