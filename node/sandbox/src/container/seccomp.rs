@@ -41,6 +41,8 @@ const ALWAYS_DENIED: &[Call] = &[
     call!(SYS_io_uring_setup),
     call!(SYS_keyctl),
     call!(SYS_nfsservctl),
+    // Docker allows it, but CRIU does not restore protection keys, and V8 then crashes.
+    call!(SYS_pkey_alloc),
     call!(SYS_request_key),
     call!(SYS_swapoff),
     call!(SYS_swapon),

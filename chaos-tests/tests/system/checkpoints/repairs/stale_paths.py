@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 Checks = dict[str, Callable[[], bool]]
@@ -61,7 +62,7 @@ def files() -> Checks:
     os.rename("next", "replaced")
     os.rename("moved", "arrived")
     os.remove(names[-1])
-    checks: Checks = {name: lambda file=file: os.pread(file, 9, 0) == b"old" for name, file in opened.items()}
+    checks: Checks = {name: partial(lambda file: os.pread(file, 9, 0) == b"old", file) for name, file in opened.items()}
     checks["mapped"] = lambda: mapped[:] == b"old"
     checks["fifo"] = lambda: os.write(fifo, b"x") == 1 and os.read(fifo, 9) == b"x"
     return checks
@@ -175,6 +176,13 @@ def slow_reader() -> Checks:
     return {"unsent data": is_delivered}
 
 
+def protection_key() -> Checks:
+    """Like V8, it uses a key if it gets one. The result of a failure, -1, stands for no key."""
+    key = LIBC.pkey_alloc(0, 0)
+    page = ctypes.c_char.from_buffer(mmap.mmap(-1, mmap.PAGESIZE))
+    return {"protection key": lambda: LIBC.pkey_mprotect(ctypes.byref(page), mmap.PAGESIZE, mmap.PROT_READ, key) == 0}
+
+
 def holds(check: Callable[[], bool]) -> bool:
     try:
         return check()
@@ -183,7 +191,7 @@ def holds(check: Callable[[], bool]) -> bool:
 
 
 def main() -> None:
-    checks = executable() | watch("/watched") | waits() | slow_reader()
+    checks = executable() | watch("/watched") | waits() | slow_reader() | protection_key()
     for base in sys.argv[1:]:
         os.makedirs(base, exist_ok=True)
         os.chdir(base)

@@ -13,10 +13,10 @@ const PERSONALITY: u32 = 136;
 const SOCKET: u32 = 359;
 const CLONE3: u32 = 435;
 
-/// add_key, io_uring_enter, io_uring_register, io_uring_setup, keyctl, nfsservctl, request_key, swapoff, swapon, userfaultfd,
-/// _sysctl, sysfs, uselib, ustat, vm86old, vm86.
+/// add_key, io_uring_enter, io_uring_register, io_uring_setup, keyctl, nfsservctl, pkey_alloc, request_key, swapoff, swapon,
+/// userfaultfd, _sysctl, sysfs, uselib, ustat, vm86old, vm86.
 const ALWAYS_DENIED: &[u32] =
-    &[286, 426, 427, 425, 288, 169, 287, 115, 87, 374, 149, 135, 86, 62, 113, 166];
+    &[286, 426, 427, 425, 288, 169, 381, 287, 115, 87, 374, 149, 135, 86, 62, 113, 166];
 
 const NEEDS_CAPABILITY: &[(CapabilitySet, &[u32])] = &[
     // fanotify_init, fsconfig, fsmount, fsopen, fspick, lookup_dcookie, mount, mount_setattr, move_mount, open_tree, pivot_root,
