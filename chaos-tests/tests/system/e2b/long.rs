@@ -126,6 +126,41 @@ fn a_pause_a_fork_and_a_snapshot_keep_the_memory_on_a_node_with_criu() {
     });
 }
 
+/// Runs one class of `desktop.py`, with the tools that `.ci/desktop` installs.
+fn test_desktop(class: &'static str) {
+    in_network_namespace(async move || {
+        let placement = Placement::Isolated(Isolation::default());
+        let spec = Spec { servers: 1, placement, ..Spec::default() };
+        let mut proxy = String::new();
+        let prepare = |cluster: &mut Cluster| proxy = cluster.enable_proxy("")[0].to_string();
+        let Some(cluster) = Box::pin(crate::hibernation::cluster(spec, prepare)).await else {
+            return;
+        };
+        import_desktop(&cluster).await;
+        let serve = Serve::start(&cluster, &["--tls"]).await;
+        let mut variables = serve.e2b_variables();
+        variables.push(("PROXY_ADDRESS", proxy.into()));
+        let python = binaries::find_tool("tools/desktop/python/bin/python");
+        succeed(&program(&cluster, python, variables), &["-B", &script("desktop.py"), class]).await;
+    });
+}
+
+/// Imports the image that `.ci/desktop` has built.
+pub(crate) async fn import_desktop(cluster: &Cluster) {
+    let image = binaries::find_tool("tools/desktop/image.tar").display().to_string();
+    succeed(&Bossctl::of(cluster), &["image", "import", &image, "--name", "desktop"]).await;
+}
+
+#[test]
+fn the_desktop_sdk_works_on_the_desktop_image() {
+    test_desktop("DesktopSdk");
+}
+
+#[test]
+fn a_browser_keeps_its_login_after_a_hibernation_and_in_a_fork() {
+    test_desktop("Browser");
+}
+
 #[test]
 fn a_request_that_stays_in_the_queue_gets_a_rate_limit_error() {
     in_network_namespace(async || {

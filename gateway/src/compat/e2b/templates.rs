@@ -30,7 +30,10 @@ const METADATA_ANNOTATION: &str = "e2b.boss.dev/template";
 const NAME_LABEL: &str = "e2b.boss.dev/";
 /// A built image of this name replaces the default image.
 const INTERPRETER_TEMPLATE: &str = "code-interpreter-v1";
-const INTERPRETER_MEMORY_MIB: u32 = 2_048;
+/// The default template of E2B's desktop SDK.
+const DESKTOP_TEMPLATE: &str = "desktop";
+/// The memory limit for the images of these two templates.
+const LARGE_MEMORY_MIB: u32 = 2_048;
 pub(super) const DEFAULT_TEMPLATES: [&str; 3] = ["", "base", INTERPRETER_TEMPLATE];
 
 /// The settings that sandboxes get from a template besides its files.
@@ -112,11 +115,9 @@ fn created_ms(stored: &StoredTemplate) -> u64 {
 
 /// Resolves a template or snapshot to its image. Any other name is treated as an image name.
 pub(super) async fn resolve(call: &RestRequest, name: &str) -> Result<(String, Template), Problem> {
+    let large = || Template { memory_mib: Some(LARGE_MEMORY_MIB), ..Template::default() };
     if name == INTERPRETER_TEMPLATE && tags::is_built_image(call, name).await? {
-        return Ok((
-            name.to_owned(),
-            Template { memory_mib: Some(INTERPRETER_MEMORY_MIB), ..Template::default() },
-        ));
+        return Ok((name.to_owned(), large()));
     }
     if DEFAULT_TEMPLATES.contains(&name) {
         return Ok((call.api.settings().e2b_image.clone(), Template::default()));
@@ -124,6 +125,7 @@ pub(super) async fn resolve(call: &RestRequest, name: &str) -> Result<(String, T
     match Box::pin(tags::find(call, name)).await? {
         Some(found) => Ok((snapshots::image(&found.snapshot), found.published.template)),
         None if id_of(name) == name => Err(not_found(name)),
+        None if name == DESKTOP_TEMPLATE => Ok((name.to_owned(), large())),
         None => Ok((name.to_owned(), Template::default())),
     }
 }
