@@ -116,6 +116,15 @@ mod long {
     use super::{in_network_namespace, run_test_file, start};
 
     #[test]
+    fn the_screen_tab_shows_and_controls_a_desktop() {
+        in_network_namespace(async || {
+            let cluster = Box::pin(start(1)).await;
+            crate::e2b::long::import_desktop(&cluster).await;
+            run_test_file("screen.ts", &cluster).await;
+        });
+    }
+
+    #[test]
     fn every_page_is_accessible_to_administrators_and_tenants_and_shows_usage() {
         in_network_namespace(async || run_test_file("tour.ts", &Box::pin(start(1)).await).await);
     }
