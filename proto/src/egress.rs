@@ -9,6 +9,18 @@ use crate::labels;
 /// It is a valid host name, so that servers of release 0.3.0 accept it during an upgrade.
 pub const NO_CLUSTER: &str = "no-cluster";
 
+/// The addresses of cloud metadata services, which hand out credentials, and all link-local
+/// addresses. No pod may connect to them.
+pub const METADATA_V4: &str = "169.254.0.0/16, 100.100.100.200, 168.63.129.16, 192.0.0.192";
+/// The IPv6 counterpart of [`METADATA_V4`].
+pub const METADATA_V6: &str =
+    "fe80::/10, fd00:ec2::254, fd20:ce::254, fd00:42::42, fd00:c1::a9fe:a9fe";
+/// The address ranges that are not part of the internet.
+pub const PRIVATE_V4: &str = "0.0.0.0/8, 10.0.0.0/8, 100.64.0.0/10, 127.0.0.0/8, 169.254.0.0/16, 172.16.0.0/12, 192.0.0.0/24, \
+                          192.168.0.0/16, 198.18.0.0/15, 224.0.0.0/3";
+/// The IPv6 counterpart of [`PRIVATE_V4`].
+pub const PRIVATE_V6: &str = "::/96, ::ffff:0:0/96, 64:ff9b:1::/48, fc00::/7, fe80::/10, ff00::/8";
+
 /// One entry. A missing port means all ports and protocols.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
