@@ -112,6 +112,10 @@ if let Some(parameters) = &mut class.spec.get_or_insert_default().parameters { s
         Some(Body::ValidatingAdmissionPolicyBinding(binding)) => webhooks::fill_binding(binding),
         Some(Body::ApiService(api)) => webhooks::fill_api_service(api),
         Some(Body::NodeGroup(group)) => crate::node_groups::fill(group.spec.get_or_insert_default()),
+        Some(Body::LifecycleWebhook(webhook)) => {
+            let format = &mut webhook.spec.get_or_insert_default().format;
+            set_if_empty(format, crate::lifecycle::Format::Standard.as_str());
+        }
         Some(Body::PriorityClass(class)) => {
             set_if_empty(&mut class.preemption_policy, "PreemptLowerPriority");
         }

@@ -19,6 +19,7 @@ pub mod egress;
 pub mod extended_resources;
 pub mod features;
 pub mod hibernation;
+pub mod history;
 pub mod image;
 pub mod image_indexes;
 pub mod inodes;
@@ -26,6 +27,7 @@ pub mod intent;
 pub mod join_token;
 pub mod kubernetes;
 pub mod life;
+pub mod lifecycle;
 pub mod lifetime;
 pub mod limits;
 pub mod manifest;
@@ -52,6 +54,7 @@ pub mod start_failure;
 pub mod storage_snapshots;
 pub mod streams;
 pub mod sysctls;
+pub mod warm;
 
 pub use boss_messages::{
     API_VERSION, FILE_DESCRIPTOR_SET, declare_send_sync, encoded, ids, key, kind, labels, object,

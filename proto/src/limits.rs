@@ -250,9 +250,6 @@ pub const LOG_LINE_BYTES_MAX: usize = 16 * 1024;
 pub const LOG_BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a program's input or output in one message.
 pub const EXEC_MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The number of input messages that a server may send before the program consumes them. It is
-/// small because they share the session with heartbeats.
-pub const EXEC_INPUT_WINDOW: u32 = 2;
 /// The maximum total size of an exec's environment variables and working directory. Monitors of
 /// earlier releases can also be sent a command line of this size, counting the terminating zero byte
 /// of each argument.
@@ -284,9 +281,6 @@ pub const COMMAND_IDS_REMEMBERED: usize = 65_536;
 /// The maximum number of concurrent file operations in a pod, including watches. Each is a process
 /// that runs outside the pod's limits.
 pub const FILE_OPERATIONS_PER_POD_MAX: usize = 32;
-/// The number of batches that an agent may send ahead of a log's reader. 1 MiB in flight hides the
-/// round trip and limits the buffer.
-pub const LOG_WINDOW_BATCHES: u32 = 16;
 /// The flow control window of a connection to a pod, in bytes, for each hop and direction.
 pub const POD_CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
 /// The maximum number of connections to pods that one caller has through one server. The Ingresses
@@ -325,6 +319,8 @@ pub const POLICY_LOOPS_NESTED_MAX: usize = 2;
 pub const POLICY_STEPS_MAX: i64 = 100_000;
 /// The maximum size of a policy's message or evaluation error.
 pub const POLICY_MESSAGE_BYTES_MAX: usize = 512;
+/// The maximum number of life cycle webhooks in a namespace.
+pub const LIFECYCLE_WEBHOOKS_MAX: usize = 16;
 /// The maximum number of warnings for one write, because they are sent in headers.
 pub const POLICY_WARNINGS_MAX: usize = 8;
 

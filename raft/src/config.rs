@@ -198,8 +198,8 @@ pub struct Config {
     pub apply_version_max: ApplyVersion,
     /// Log size limits and compaction thresholds.
     pub limits: Limits,
-    /// An optional sink for applied entries, such as the audit log.
-    pub exporter: Option<Arc<dyn Exporter>>,
+    /// The sinks for applied entries, such as the audit log.
+    pub exporters: Vec<Arc<dyn Exporter>>,
     /// The store to which applied state is written, so that startup needs no replay.
     pub store: Store,
     /// The storage device of the log.
@@ -219,7 +219,7 @@ impl Config {
             reads: ReadMode::default(),
             apply_version_max: ApplyVersion::NEWEST,
             limits: Limits::default(),
-            exporter: None,
+            exporters: Vec::new(),
             store: Store::default(),
             media: Media::default(),
         }

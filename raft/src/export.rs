@@ -4,13 +4,16 @@
 use std::{fmt, sync::Arc};
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_proto::raft::v1::Command;
+use boss_proto::{
+    ids::Revision,
+    raft::v1::{Command, Operation},
+};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::{
     log::can_contain,
-    state::{Outcome, Position},
+    state::{Change, Outcome, Position, Registry},
     types::LogId,
 };
 
@@ -23,20 +26,42 @@ pub struct LoggedCommand<'a> {
     pub bytes: usize,
 }
 
+/// What an entry has changed. After a start or a snapshot, it has only the position and the state.
+#[derive(Debug, Clone, Copy)]
+pub struct AppliedChanges<'a> {
+    /// The position of the entry.
+    pub position: Position,
+    /// The revision before the changes.
+    pub previous_revision: Revision,
+    /// The state after the changes.
+    pub registry: &'a Registry,
+    /// The operations of the entry.
+    pub operations: &'a [Operation],
+    /// One outcome for each operation.
+    pub outcomes: &'a [Outcome],
+    /// The changes, in order.
+    pub changes: &'a [Change],
+}
+
 /// Receives applied entries in log order. Entries may be delivered again after a restart.
 pub trait Exporter: fmt::Debug + Send + Sync {
     /// Announces that the next entry follows this position. Earlier entries that were never
     /// delivered came from a snapshot.
-    fn begins_after(&self, position: Position);
+    fn begins_after(&self, _position: Position) {}
 
     /// Delivers an applied entry. Must not block.
-    fn applied(&self, position: Position, logged: Option<LoggedCommand<'_>>, outcomes: &[Outcome]);
+    fn applied(&self, _at: Position, _logged: Option<LoggedCommand<'_>>, _outcomes: &[Outcome]) {}
+
+    /// Delivers the changes to the state. Must not block.
+    fn changed(&self, _applied: &AppliedChanges<'_>) {}
 
     /// The position up to which every entry is stored or deliberately dropped.
     fn exported(&self) -> watch::Receiver<Position>;
 
     /// Resolves when the exporter can accept more entries.
-    fn wait_for_capacity(&self) -> BoxFuture<'_, ()>;
+    fn wait_for_capacity(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// Converts a log id to a position, which does not depend on openraft's types.
@@ -47,12 +72,10 @@ pub(crate) fn position(log_id: Option<LogId>) -> Position {
 
 /// The last entry that is both durable in the log and exported.
 pub(crate) fn durable_and_exported(
-    log: watch::Receiver<Option<LogId>>,
-    exporter: Option<&Arc<dyn Exporter>>,
+    mut log: watch::Receiver<Option<LogId>>,
+    exporter: &Arc<dyn Exporter>,
     tasks: &Tasks,
 ) -> watch::Receiver<Option<LogId>> {
-    let Some(exporter) = exporter else { return log };
-    let mut log = log;
     let mut exported = exporter.exported();
     let sender = watch::Sender::new(None);
     let receiver = sender.subscribe();

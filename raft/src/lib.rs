@@ -36,7 +36,7 @@ pub mod network;
 use boss_base::metric_definitions::raft as metric_definitions;
 
 pub use config::{Config, ElectionProfile, ReadMode};
-pub use export::{Exporter, LoggedCommand};
+pub use export::{AppliedChanges, Exporter, LoggedCommand};
 pub use handle::{
     ChangeError, DiskStatus, Handle, HashCheck, Health, InitializeError, Leadership, MemberHash,
     MemberRefresh, OpenSnapshot, ProposeError, Role, SnapshotError, StartError, Status,

@@ -1,6 +1,7 @@
 //! The gRPC services, which translate requests into reads and writes, and their results into
 //! responses.
 
+pub(crate) mod lifecycle;
 pub mod middleware;
 pub mod permissions;
 
@@ -13,6 +14,7 @@ mod cluster;
 pub(crate) mod discovery;
 mod forward;
 mod health;
+pub(crate) mod history;
 mod impersonation;
 mod join;
 mod placement;

@@ -45,6 +45,7 @@ use crate::{
     gauges::Gauges,
     http::{self, Probes},
     ingress,
+    lifecycle::{Dispatcher, LifecycleLog},
     listeners::BoundListeners,
     members::{self, Members, certificate_manager::CertificateManager},
     metric_definitions,
@@ -190,7 +191,11 @@ impl App {
         );
         let audit = Audit::start(config.audit.clone(), clock.clone(), &groups.all)
             .map_err(|error| BuildError::Audit { path: config.audit.directory.clone(), error })?;
-        let raft = start_raft(&config, &environment, &audit, dialer.clone()).await?;
+        let path = config.data_dir.join("lifecycle");
+        let lifecycle =
+            LifecycleLog::start(path.clone(), &config.lifecycle, clock.clone(), &groups.all)
+                .map_err(|error| BuildError::Lifecycle { path, error })?;
+        let raft = start_raft(&config, &environment, &audit, &lifecycle, dialer.clone()).await?;
         let registry = raft.clone();
         let authenticator = Authenticator::new(
             config.cluster_id.clone(),
@@ -248,6 +253,7 @@ impl App {
             tasks: groups.all.clone(),
         };
         let services = Services {
+            lifecycle,
             members,
             id: config.id,
             cluster_id: config.cluster_id.clone(),
@@ -330,6 +336,7 @@ impl App {
             revocation_watcher,
         } = self;
         certificate_manager.start();
+        services.lifecycle.start_backfill(raft.clone(), services.peers.clone());
         let audit_head_loop = services.members.clone().run_audit_head_loop(groups.all.token());
         groups.all.spawn("audit-heads", OnExit::StopProcess, audit_head_loop);
         let authorize = |listener| {
@@ -421,6 +428,13 @@ impl App {
             );
         }
         controllers::start(&controllers::ControllerDeps {
+            dispatcher: Some(Dispatcher::new(
+                services.lifecycle.clone(),
+                &config.lifecycle,
+                raft.clone(),
+                services.sealer.clone(),
+                environment.network,
+            )),
             handle: raft.clone(),
             clock: environment.clock,
             tasks: groups.leading.clone(),
@@ -455,14 +469,17 @@ async fn start_raft(
     config: &Config,
     environment: &Environment,
     audit: &Audit,
+    lifecycle: &LifecycleLog,
     dialer: PeerDialer,
 ) -> Result<Handle, BuildError> {
+    let mut exporters = Vec::from_iter(audit.exporter());
+    exporters.push(Arc::new(lifecycle.clone()));
     let settings = boss_raft::Config {
         advertised: config.own_member().cloned(),
         profile: config.profile,
         reads: config.reads,
         apply_version_max: config.apply_version_max,
-        exporter: audit.exporter(),
+        exporters,
         store: config.store,
         media: environment.media.clone(),
         limits: Limits {

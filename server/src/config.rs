@@ -5,6 +5,7 @@ mod compaction;
 mod compat;
 mod ingress;
 pub mod keys;
+mod lifecycle;
 mod oidc;
 mod proxy;
 
@@ -138,6 +139,8 @@ pub struct Config {
     pub usage_interval: Duration,
     /// The settings of the audit log.
     pub audit: crate::audit::Settings,
+    /// The settings of the life cycle log and its webhooks.
+    pub lifecycle: crate::lifecycle::Settings,
     /// The members of the cluster when it is formed; this server is one of them.
     pub members: Vec<Member>,
     /// Whether this server forms the cluster if there is none yet.
@@ -212,6 +215,7 @@ struct PartialConfig {
     terminated_pods_max: usize,
     usage_interval: Duration,
     audit: crate::audit::Settings,
+    lifecycle: crate::lifecycle::Settings,
     members: Vec<Member>,
     initialize: bool,
     log_format: Option<Format>,
@@ -265,6 +269,7 @@ impl PartialConfig {
         let (profile, reads, apply_version_max, log) = read_raft(&mut root, args, problems);
         let store = read_store(&mut root, problems);
         let disk_reserve_bytes = read_disk_reserve(&mut root, problems);
+        let lifecycle = lifecycle::read(&mut root, problems);
         let terminated_pods_max = read_terminated_pods_max(&mut root, problems);
         let usage_interval = read_usage_interval(&mut root, problems);
         let audit = audit::read(&mut root, config_dir, data_dir.as_ref(), problems);
@@ -299,6 +304,7 @@ impl PartialConfig {
             log,
             store,
             disk_reserve_bytes,
+            lifecycle,
             terminated_pods_max,
             usage_interval,
             audit,
@@ -333,6 +339,7 @@ impl PartialConfig {
             log: self.log?,
             store: self.store?,
             disk_reserve_bytes: self.disk_reserve_bytes?,
+            lifecycle: self.lifecycle,
             terminated_pods_max: self.terminated_pods_max,
             usage_interval: self.usage_interval,
             audit: self.audit,

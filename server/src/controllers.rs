@@ -7,7 +7,7 @@ mod builds;
 mod conditions;
 pub(crate) mod data_keys;
 mod driver;
-mod events;
+pub(crate) mod events;
 mod failures;
 pub(crate) mod leader;
 pub(crate) mod maintenance;
@@ -43,11 +43,11 @@ use crate::{
         maintenance::{
             bootstrap::Bootstrap, credential_ca::CredentialCa, definitions::Definitions,
             event_retention::EventRetention, garbage::GarbageCollector,
-            kubernetes_service::KubernetesService, leases::Leases, membership::Membership,
-            namespaces::Namespaces, node_health::NodeHealth, pod_addresses::PodAddresses,
-            revocations::Revocations, role_aggregation::RoleAggregation, root_ca::RootCa,
-            sealing::Sealing, signing_keys::SigningKeys, token_secrets::TokenSecrets,
-            usage::UsageCollector,
+            kubernetes_service::KubernetesService, leases::Leases,
+            lifecycle_webhooks::LifecycleWebhooks, membership::Membership, namespaces::Namespaces,
+            node_health::NodeHealth, pod_addresses::PodAddresses, revocations::Revocations,
+            role_aggregation::RoleAggregation, root_ca::RootCa, sealing::Sealing,
+            signing_keys::SigningKeys, token_secrets::TokenSecrets, usage::UsageCollector,
         },
         workloads::{
             autoscaler::Autoscalers,
@@ -100,6 +100,8 @@ pub struct ControllerDeps {
     pub peers: Peers,
     /// Calls admission webhooks.
     pub webhooks: Webhooks,
+    /// Delivers life cycle events. Without it, none are delivered.
+    pub dispatcher: Option<Arc<crate::lifecycle::Dispatcher>>,
     /// The scheduler state, shared with the write path so that pods can be bound on creation.
     pub place_on_create: PlaceOnCreate,
     /// The maximum number of terminated pods to keep; 0 for no limit.
@@ -205,6 +207,11 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, move |context| {
         UsageCollector::new(context.leader, context.sessions, context.clock, usage_interval)
     });
+    if let Some(dispatcher) = parts.dispatcher.clone() {
+        parts.spawn(&shared, move |context| {
+            LifecycleWebhooks::new(context.leader, context.clock, dispatcher.clone())
+        });
+    }
     if let Some(authenticator) = parts.authenticator.clone() {
         let tls = authenticator.tls().clone();
         parts.spawn(&shared, |context| CredentialCa::new(context.leader, context.sealer));

@@ -25,6 +25,7 @@ pub mod bucket;
 mod builds;
 mod derived_pod;
 pub mod flow_control;
+pub mod lifecycle;
 pub mod members;
 pub mod pki;
 pub mod reads;

@@ -117,6 +117,7 @@ impl ClusterCredentials {
             reads,
             apply_version_max: boss_raft::ApplyVersion::NEWEST,
             disk_reserve_bytes: DISK_RESERVE_BYTES,
+            lifecycle: Default::default(),
             terminated_pods_max: 0,
             usage_interval: boss_server::config::USAGE_INTERVAL,
             log: LOG,

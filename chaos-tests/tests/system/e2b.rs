@@ -1,7 +1,8 @@
 //! Tests E2B's published SDKs against `bossctl serve` and against the API port. They run in a
 //! network namespace that has no route to E2B's own hosts.
 
-mod long;
+pub(crate) mod long;
+mod webhooks;
 
 use std::{fs, path::PathBuf};
 

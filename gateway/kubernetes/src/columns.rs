@@ -11,6 +11,7 @@ pub mod event;
 mod lease;
 mod namespace;
 pub mod node;
+mod lifecycle_webhook;
 mod node_group;
 pub mod pod;
 mod policy;
@@ -70,6 +71,7 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::ControllerRevision => workload::REVISION,
         Kind::PersistentVolumeClaim => service::CLAIM,
         Kind::Service => service::SERVICE,
+        Kind::LifecycleWebhook => lifecycle_webhook::HEADERS,
         Kind::NodeGroup => node_group::HEADERS,
         Kind::RuntimeClass => pool::RUNTIME_CLASS,
         Kind::StorageSnapshot => storage_snapshot::HEADERS,
@@ -148,6 +150,7 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::ControllerRevision(revision)) => workload::revision(revision, wide, now),
         Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, wide, now),
         Some(Body::Service(svc)) => service::service(svc, wide, now),
+        Some(Body::LifecycleWebhook(webhook)) => lifecycle_webhook::cells(webhook, now),
         Some(Body::NodeGroup(group)) => node_group::cells(group, now),
         Some(Body::RuntimeClass(class)) => pool::runtime_class(class, wide, now),
         Some(Body::StorageSnapshot(snapshot)) => storage_snapshot::cells(snapshot, wide, now),

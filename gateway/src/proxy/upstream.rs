@@ -25,6 +25,9 @@ use super::{
 
 /// The size limit of a response to [`HttpClient::post_json`].
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The limits within which an unwanted body is read, so that its connection can be reused.
+const DRAINED_BYTES_MAX: usize = 16 * 1024;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An HTTP/1.1 client that keeps idle connections.
@@ -55,9 +58,41 @@ impl HttpClient {
         body: Bytes,
         connect: BoxFuture<'_, Result<Box<dyn Socket>, String>>,
     ) -> Result<Bytes, String> {
+        let (body, sender) = self.post(&key, url, &[], body, connect).await?;
+        let body = axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await;
+        let body = body.map_err(|error| format!("the response cannot be read: {error}"))?;
+        drop(self.pool.lease(key, sender));
+        Ok(body)
+    }
+
+    /// Like [`Self::post_json`], with more headers, for a caller that needs only the status.
+    pub async fn notify(
+        &self,
+        key: String,
+        url: &Uri,
+        headers: &[(&'static str, String)],
+        body: Bytes,
+        connect: BoxFuture<'_, Result<Box<dyn Socket>, String>>,
+    ) -> Result<(), String> {
+        let (body, sender) = self.post(&key, url, headers, body, connect).await?;
+        let drained = axum::body::to_bytes(body, DRAINED_BYTES_MAX);
+        if let Ok(Ok(_)) = tokio::time::timeout(DRAIN_TIMEOUT, drained).await {
+            drop(self.pool.lease(key, sender));
+        }
+        Ok(())
+    }
+
+    async fn post(
+        &self,
+        key: &str,
+        url: &Uri,
+        headers: &[(&'static str, String)],
+        body: Bytes,
+        connect: BoxFuture<'_, Result<Box<dyn Socket>, String>>,
+    ) -> Result<(Body, Sender), String> {
         let mut reused = None;
-        if let Some(mut sender) = self.pool.take(&key) {
-            let request = json_request(url, body.clone())?;
+        if let Some(mut sender) = self.pool.take(&key.to_owned()) {
+            let request = json_request(url, headers, body.clone())?;
             reused = sender.send(request).await.ok().map(|response| (response, sender));
         }
         let (response, sender) = match reused {
@@ -66,7 +101,7 @@ impl HttpClient {
                 let socket = connect.await?;
                 let handshake = Box::pin(Sender::handshake(socket, Protocol::Http1, &self.tasks));
                 let mut sender = handshake.await.map_err(|error| error.to_string())?;
-                let request = json_request(url, body)?;
+                let request = json_request(url, headers, body)?;
                 let response = sender.send(request).await;
                 (response.map_err(|error| error.into_error().to_string())?, sender)
             }
@@ -74,15 +109,20 @@ impl HttpClient {
         if !response.status().is_success() {
             return Err(format!("the response has status {}", response.status()));
         }
-        let body = axum::body::to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
-        let body = body.map_err(|error| format!("the response cannot be read: {error}"))?;
-        drop(self.pool.lease(key, sender));
-        Ok(body)
+        Ok((Body::new(response.into_body()), sender))
     }
 }
 
-fn json_request(url: &Uri, body: Bytes) -> Result<Request<Body>, String> {
-    Request::post(format!("{}?{}", url.path(), url.query().unwrap_or_default()))
+fn json_request(
+    url: &Uri,
+    headers: &[(&'static str, String)],
+    body: Bytes,
+) -> Result<Request<Body>, String> {
+    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let request = Request::post(format!("{}{query}", url.path()));
+    headers
+        .iter()
+        .fold(request, |request, (name, value)| request.header(*name, value))
         .header(HOST, url.authority().map_or("", |authority| authority.as_str()))
         .header(CONTENT_TYPE, "application/json")
         .header(ACCEPT, "application/json")

@@ -20,6 +20,7 @@ const TIME_FIELDS: &[&str] = &[
     "lastTransitionTime",
     "lastScheduleTime",
     "lastSuccessfulTime",
+    "lastGapTime",
     "imagesReadyAt",
     "filesResetAt",
     "lastScaleTime",

@@ -224,7 +224,7 @@ async fn a_restored_directory_cannot_be_opened_by_another_cluster() {
         tasks: tasks.clone(),
         limits: crate::state::Limits::default(),
         store: StoreLimits::default(),
-        exporter: None,
+        exporters: Vec::new(),
         store_kind: crate::config::Store::Sled,
     };
     assert!(matches!(

@@ -58,8 +58,8 @@ pub struct OpenOptions {
     pub limits: Limits,
     /// The limits of the state store.
     pub store: StoreLimits,
-    /// An optional sink for applied entries, such as the audit log.
-    pub exporter: Option<Arc<dyn Exporter>>,
+    /// The sinks for applied entries, such as the audit log.
+    pub exporters: Vec<Arc<dyn Exporter>>,
     /// The kind of state store.
     pub store_kind: Store,
 }
@@ -213,11 +213,9 @@ impl StateMachine {
             generations: result.generations,
             storage: result.storage,
             cluster_id: options.cluster_id.clone(),
-            durable: durable_and_exported(
-                options.durable_log.clone(),
-                options.exporter.as_ref(),
-                &options.tasks,
-            ),
+            durable: options.exporters.iter().fold(options.durable_log.clone(), |log, exporter| {
+                durable_and_exported(log, exporter, &options.tasks)
+            }),
             mailbox: mailbox.for_writer(),
             token: options.tasks.token(),
             runtime: tokio::runtime::Handle::current(),

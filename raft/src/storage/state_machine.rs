@@ -4,7 +4,7 @@
 use std::{
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 use boss_base::{
     cached,
     clock::{Clock, SystemClock},
+    stage_cpu::StageCpu,
     tasks::Tasks,
 };
 use boss_proto::ids::ClusterId;
@@ -34,7 +35,7 @@ use super::{
 };
 use crate::{
     disk,
-    export::{self, Exporter, LoggedCommand, position},
+    export::{self, AppliedChanges, Exporter, LoggedCommand, position},
     failpoints::failpoint,
     metric_definitions,
     state::{Change, Limits, Outcome, Position, State, View, apply_next, rows::changelog},
@@ -56,7 +57,7 @@ pub struct StateMachine {
     tasks: Tasks,
     published: PublishedState,
     current: CurrentSnapshot,
-    exporter: Option<Arc<dyn Exporter>>,
+    exporters: Vec<Arc<dyn Exporter>>,
 }
 
 /// The restored components of a state machine.
@@ -99,12 +100,26 @@ impl StateMachine {
             tasks: options.tasks,
             published: published.clone(),
             current,
-            exporter: options.exporter,
+            exporters: options.exporters,
         };
-        if let Some(exporter) = &machine.exporter {
-            exporter.begins_after(position(machine.applied.log_id));
-        }
+        machine.announce_position();
         (machine, published)
+    }
+
+    /// Tells the exporters about a state that was loaded instead of applied.
+    fn announce_position(&self) {
+        let position = position(self.applied.log_id);
+        for exporter in &self.exporters {
+            exporter.begins_after(position);
+            exporter.changed(&AppliedChanges {
+                position,
+                previous_revision: self.state.revision(),
+                registry: &self.state,
+                operations: &[],
+                outcomes: &[],
+                changes: &[],
+            });
+        }
     }
 
     /// Queues a full rewrite of the store from the current state.
@@ -119,8 +134,10 @@ impl StateMachine {
         let log_id = entry.log_id;
         let at = Position { term: log_id.leader_id.term, index: log_id.index };
         self.applied.log_id = Some(log_id);
+        let previous_revision = self.state.revision();
+        let first_change = changes.len();
         let outcomes = self.apply_payload(entry, at, changes);
-        if let Some(exporter) = &self.exporter {
+        for exporter in &self.exporters {
             let logged = match &entry.payload {
                 EntryPayload::Normal(proposal) => Some(LoggedCommand {
                     command: proposal.command(),
@@ -129,6 +146,14 @@ impl StateMachine {
                 EntryPayload::Membership(_) | EntryPayload::Blank => None,
             };
             exporter.applied(at, logged, &outcomes);
+            exporter.changed(&AppliedChanges {
+                position: at,
+                previous_revision,
+                registry: &self.state,
+                operations: logged.map_or(&[], |logged| &logged.command.operations),
+                outcomes: &outcomes,
+                changes: &changes[first_change..],
+            });
         }
         if HashCheckpoints::is_due(entry) {
             self.published
@@ -248,7 +273,7 @@ pub struct SnapshotBuilder {
     tasks: Tasks,
     published: PublishedState,
     current: CurrentSnapshot,
-    exporter: Option<Arc<dyn Exporter>>,
+    exporters: Vec<Arc<dyn Exporter>>,
 }
 
 impl SnapshotBuilder {
@@ -268,7 +293,7 @@ impl SnapshotBuilder {
     async fn write(&self) -> io::Result<SnapshotFile> {
         // A snapshot allows purging the log before it, and a restart begins after it, so wait until
         // everything in it is exported.
-        if let Some(exporter) = &self.exporter {
+        for exporter in &self.exporters {
             export::wait_for(exporter, position(self.applied.log_id)).await;
         }
         let directory = self.published.inner.directory.clone();
@@ -400,10 +425,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut batches = entries.ready_chunks(ENTRIES_PER_VIEW_MAX);
         while let Some(batch) = batches.next().await {
-            if let Some(exporter) = &self.exporter {
+            for exporter in &self.exporters {
                 exporter.wait_for_capacity().await;
             }
-            self.apply_batch(batch)?;
+            static CPU: LazyLock<StageCpu> = LazyLock::new(|| StageCpu::new("apply"));
+            CPU.measure(|| self.apply_batch(batch))?;
         }
         Ok(())
     }
@@ -416,7 +442,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             tasks: self.tasks.clone(),
             published: self.published.clone(),
             current: self.current.clone(),
-            exporter: self.exporter.clone(),
+            exporters: self.exporters.clone(),
         }
     }
 
@@ -429,9 +455,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         failpoint!("snapshot.adopted");
         self.state = state;
         self.applied = applied;
-        if let Some(exporter) = &self.exporter {
-            exporter.begins_after(position(self.applied.log_id));
-        }
+        self.announce_position();
         set_current(&self.current, &self.published, &self.applied, &file);
         self.published.publish(self.state.view(), self.applied.log_id);
         // The partial file of another transfer is older than this snapshot, or will be sent again.

@@ -49,7 +49,7 @@ async fn a_server_that_was_stopped_has_nothing_to_replay() {
         tasks: tasks.clone(),
         limits: Limits::default(),
         store: StoreLimits::default(),
-        exporter: None,
+        exporters: Vec::new(),
         store_kind: Store::Sled,
     };
     let (machine, published) = StateMachine::open(options).await.unwrap();

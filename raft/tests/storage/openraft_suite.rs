@@ -37,7 +37,7 @@ impl Guard {
             durable_log,
             tasks: self.tasks.clone(),
             store: boss_raft::storage::StoreLimits::default(),
-            exporter: None,
+            exporters: Vec::new(),
             store_kind: boss_raft::config::Store::Sled,
             limits: state::Limits::default(),
         };

@@ -27,6 +27,7 @@ const SERVER_SOURCES: &[&str] = &[
     "ingresses",
     "jobs",
     "leases",
+    "lifecycle-webhooks",
     "lifetimes",
     "lost-pods",
     "membership",

@@ -6,6 +6,7 @@ mod cluster;
 mod custom;
 mod endpoints;
 mod ingress_class;
+mod lifecycle_webhook;
 mod network;
 mod node_group;
 mod pod;
@@ -108,6 +109,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::IngressClass(object) => &mut **object,
         Body::Job(object) => &mut **object,
         Body::Lease(object) => &mut **object,
+        Body::LifecycleWebhook(object) => &mut **object,
         Body::LimitRange(object) => &mut **object,
         Body::MutatingWebhookConfiguration(object) => &mut **object,
         Body::Namespace(object) => &mut **object,

@@ -11,11 +11,12 @@ use boss_proto::{
     peer::v1::{
         DescribeRequest, FindAccessTokenResponse, ForwardedOutcome, ForwardedOutcomes,
         ForwardedStream, ForwardedStreamWrites, ForwardedWrite, ForwardedWrites, HeartbeatBatch,
-        HeartbeatConfirmation, LocateRequest, LocateResponse, ProveSealingKeyRequest,
-        ProveSealingKeyResponse, RenewServerRequest, RenewServerResponse, SignNodeRequest,
-        SignNodeResponse, SignServerRequest, SignServerResponse, SignUserRequest, SignUserResponse,
-        SignedLink, TakeSnapshotRequest, TakeSnapshotResponse, WakePodRequest, WakePodResponse,
-        forward_server::Forward, forwarded_stream, forwarded_stream_writes::Body,
+        HeartbeatConfirmation, LifecycleBatch, LocateRequest, LocateResponse,
+        ProveSealingKeyRequest, ProveSealingKeyResponse, RenewServerRequest, RenewServerResponse,
+        RevisionRange, SignNodeRequest, SignNodeResponse, SignServerRequest, SignServerResponse,
+        SignUserRequest, SignUserResponse, SignedLink, TakeSnapshotRequest, TakeSnapshotResponse,
+        WakePodRequest, WakePodResponse, forward_server::Forward, forwarded_stream,
+        forwarded_stream_writes::Body,
     },
     v1::{
         ImageIndexSpec, ImageIndexUpdate, ServerStatus, StreamFrame, WriteStreamResponse,
@@ -30,6 +31,7 @@ use super::{cluster::describe, middleware::CallingServer, status::to_status};
 use crate::error::Error;
 use crate::{
     auth,
+    lifecycle::LifecycleLog,
     members::{Members, sign_user_response},
     sealing::Sealer,
     sessions::Sessions,
@@ -55,6 +57,8 @@ pub struct ForwardParts {
     pub sealer: Sealer,
     /// The access tokens that the E2B API has issued on this server.
     pub access_tokens: Arc<AccessTokens>,
+    /// Serves the events that another server lacks.
+    pub lifecycle: LifecycleLog,
 }
 
 impl ForwardService {
@@ -285,6 +289,14 @@ impl Forward for ForwardService {
         calling_server(&request)?;
         let access_token = self.0.access_tokens.find_local(request.get_ref()).unwrap_or_default();
         Ok(Response::new(FindAccessTokenResponse { access_token }))
+    }
+
+    async fn read_lifecycle_log(
+        &self,
+        request: Request<RevisionRange>,
+    ) -> Result<Response<LifecycleBatch>, Status> {
+        calling_server(&request)?;
+        Ok(Response::new(self.0.lifecycle.export(request.into_inner()).await?))
     }
 
     async fn take_snapshot(

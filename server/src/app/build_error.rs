@@ -47,6 +47,14 @@ pub enum BuildError {
         /// The underlying error.
         error: std::io::Error,
     },
+    /// The life cycle log cannot be opened.
+    #[error("data_dir: failed to open {}: {error}", path.display())]
+    Lifecycle {
+        /// The directory of the log.
+        path: PathBuf,
+        /// The underlying error.
+        error: std::io::Error,
+    },
     /// The data directory or consensus cannot be used.
     #[error(transparent)]
     Raft(StartError),
@@ -67,7 +75,7 @@ impl BuildError {
             | Self::SealingKeys(_)
             | Self::Bucket(_)
             | Self::Oidc(_) => true,
-            Self::Listen(_) | Self::Audit { .. } | Self::Raft(_) => false,
+            Self::Listen(_) | Self::Audit { .. } | Self::Lifecycle { .. } | Self::Raft(_) => false,
         }
     }
 }

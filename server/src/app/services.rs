@@ -17,11 +17,12 @@ use boss_proto::{
         blobs_server::BlobsServer, build_contexts_server::BuildContextsServer,
         builds_server::BuildsServer, certificates_server::CertificatesServer,
         cluster_server::ClusterServer, commands_server::CommandsServer,
-        discovery_server::DiscoveryServer, files_server::FilesServer, images_server::ImagesServer,
-        login_server::LoginServer, node_join_server::NodeJoinServer,
-        node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
-        pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
-        pools_server::PoolsServer, profiles_server::ProfilesServer,
+        discovery_server::DiscoveryServer, files_server::FilesServer,
+        history_server::HistoryServer, images_server::ImagesServer,
+        lifecycle_events_server::LifecycleEventsServer, login_server::LoginServer,
+        node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
+        placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
+        pods_server::PodsServer, pools_server::PoolsServer, profiles_server::ProfilesServer,
         sandbox_classes_server::SandboxClassesServer, sandboxes_server::SandboxesServer,
         server_join_server::ServerJoinServer, storage_blobs_server::StorageBlobsServer,
         tokens_server::TokensServer, volumes_server::VolumesServer,
@@ -45,10 +46,11 @@ use crate::{
         self, AccountingService, AuditService, AuthService, BuildsService, CertificatesService,
         ClusterService, ForwardService, HealthService, JoinService, PlacementService, PoolsService,
         RegistryService, SandboxesService, TokensParts, TokensService, discovery::DiscoveryService,
-        middleware::AuthorizeLayer,
+        lifecycle::LifecycleService, middleware::AuthorizeLayer,
     },
     audit::Audit,
     auth::{AccessChanges, Authenticator, oidc::Provider},
+    lifecycle::LifecycleLog,
     members::Members,
     network_policy::NetworkRulesService,
     pki::self_revocation::RevocationStatus,
@@ -107,6 +109,7 @@ pub(super) struct Services {
     /// The access tokens that the E2B API has issued on this server.
     pub(super) access_tokens: Arc<boss_gateway::compat::AccessTokens>,
     pub(super) audit: Audit,
+    pub(super) lifecycle: LifecycleLog,
     /// Whether this server may serve requests.
     pub(super) revocation_status: RevocationStatus,
 }
@@ -183,6 +186,15 @@ impl Services {
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
+                HistoryServer::new(api::history::HistoryService {
+                    reads: self.reads.clone(),
+                    sessions: self.sessions.clone(),
+                    lifecycle: self.lifecycle.clone(),
+                    clock: self.clock.clone(),
+                })
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
                 PlacementServer::new(PlacementService::new(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
@@ -228,6 +240,10 @@ impl Services {
                 SandboxClassesServer::new(PlacementService::new(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
+            .add_service(LifecycleEventsServer::new(LifecycleService {
+                reads: self.reads.clone(),
+                log: self.lifecycle.clone(),
+            }))
             .add_service(DiscoveryServer::new(self.discovery()))
             .add_service(NodeSessionsServer::new(self.sessions.node_sessions()))
             .add_service(
@@ -293,6 +309,7 @@ impl Services {
             members: self.members.clone(),
             sealer: self.sealer.clone(),
             access_tokens: self.access_tokens.clone(),
+            lifecycle: self.lifecycle.clone(),
         });
         server.layer(FastPathLayer(consensus)).add_service(
             ForwardServer::new(forward)
@@ -326,7 +343,9 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Discovery",
         "boss.v1.Images",
         "boss.v1.Placement",
+        "boss.v1.LifecycleEvents",
         "boss.v1.Accounting",
+        "boss.v1.History",
         "boss.v1.PodSnapshots",
         "boss.v1.Volumes",
         "boss.v1.BuildContexts",

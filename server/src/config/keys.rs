@@ -137,6 +137,14 @@ pub const KEYS: &[(&str, &str)] = &[
         "how many terminated pods the cluster keeps. Above that the oldest are deleted, except those that a job has not counted yet; default 12500, 0 means no limit. The leader's setting applies: use the same value on all servers",
     ),
     (
+        "lifecycle.total_mib",
+        "the size of the life cycle log, above which events are deleted before they are seven days old: 16 to 65536, default 1024",
+    ),
+    (
+        "lifecycle.webhook_egress",
+        "the destinations of life cycle webhooks, written like a pod's egress list; default `[\"internet\"]`. The leader's setting applies: use the same value on all servers",
+    ),
+    (
         "audit.level",
         "`metadata` (default): user, action and result; `request`: also the objects of writes; `none`",
     ),

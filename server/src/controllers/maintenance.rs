@@ -10,6 +10,7 @@ pub(crate) mod garbage;
 pub(crate) mod image_indexes;
 pub(crate) mod kubernetes_service;
 pub(crate) mod leases;
+pub(crate) mod lifecycle_webhooks;
 pub(crate) mod membership;
 pub(crate) mod namespaces;
 pub(crate) mod node_groups;

@@ -101,6 +101,7 @@ impl Leader {
             sealer: Sealer::load(cluster_id, None).unwrap(),
             peers,
             place_on_create: placer.clone(),
+            dispatcher: None,
             terminated_pods_max: TERMINATED_PODS_MAX,
             usage_interval: boss_server::config::USAGE_INTERVAL,
             webhooks: Webhooks::start(WebhooksDeps {

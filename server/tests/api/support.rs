@@ -386,6 +386,7 @@ fn config(
         log: boss_server::config::LogLimits::default(),
         store: boss_raft::config::Store::default(),
         disk_reserve_bytes: boss_raft::config::DISK_RESERVE_BYTES,
+        lifecycle: Default::default(),
         terminated_pods_max: 0,
         usage_interval: boss_server::config::USAGE_INTERVAL,
         members: members.to_vec(),

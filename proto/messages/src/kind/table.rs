@@ -146,6 +146,12 @@ macro_rules! with_kinds {
                 plural: "leases", short: [], scope: Namespace, name: DnsSubdomain,
                 groups: ["coordination.k8s.io"], imported: true,
             }
+            /// An HTTP endpoint that receives the life cycle events of pods.
+            LifecycleWebhook {
+                plural: "lifecyclewebhooks", short: [], scope: Namespace, name: DnsLabel,
+                groups: [], imported: false,
+                status: status,
+            }
             /// Default and maximum resources for the pods of a namespace.
             LimitRange {
                 plural: "limitranges", short: ["limits"], scope: Namespace, name: DnsSubdomain,

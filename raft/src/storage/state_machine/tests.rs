@@ -43,7 +43,7 @@ struct Server {
     cluster_id: ClusterId,
     limits: Limits,
     store: StoreLimits,
-    exporter: Option<Arc<dyn Exporter>>,
+    exporters: Vec<Arc<dyn Exporter>>,
 }
 
 struct RunningServer {
@@ -65,7 +65,7 @@ impl Server {
             cluster_id: ClusterId::from("c1"),
             limits: Limits::default(),
             store: StoreLimits::default(),
-            exporter: None,
+            exporters: Vec::new(),
         }
     }
 
@@ -97,7 +97,7 @@ impl Server {
             tasks: tasks.clone(),
             limits: self.limits,
             store: self.store,
-            exporter: self.exporter.clone(),
+            exporters: self.exporters.clone(),
             store_kind: crate::config::Store::Sled,
         };
         let (machine, published) = StateMachine::open(options).await?;

@@ -125,7 +125,7 @@ impl TestServer {
             tasks: tasks.clone(),
             limits: Limits::default(),
             store: StoreLimits::default(),
-            exporter: None,
+            exporters: Vec::new(),
             store_kind: crate::config::Store::Sled,
         };
         let StartedState { machine, published, replacement_reason } =

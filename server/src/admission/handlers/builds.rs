@@ -105,7 +105,7 @@ fn require(request: &Request<'_>, verb: &str, kind: Kind, name: &str) -> Result<
     request.context.authorize(&Attributes::for_object(verb, &key))
 }
 
-fn require_server(request: &Request<'_>, subject: &str) -> Result<(), Refusal> {
+pub(super) fn require_server(request: &Request<'_>, subject: &str) -> Result<(), Refusal> {
     if request.context.is_server() {
         return Ok(());
     }

@@ -135,14 +135,16 @@ fn repair(view: &View, mut object: Object) -> Option<Write> {
 /// Returns whether a user-facing role is exactly as an earlier build created it. Such a role was
 /// not customized, so it can be upgraded.
 fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
-    let previous_rules_without = |names: &[&str]| {
+    let latest_rules_without = |names: &[&str]| {
         let mut rules = desired.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|resource| resource != RESIZE && !names.contains(&&**resource));
+            resources.retain(|resource| resource != WEBHOOKS && !names.contains(&&**resource));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
     };
+    let previous_rules_without =
+        |names: &[&str]| latest_rules_without(&[names, &[RESIZE]].concat());
     let current_rules_without =
         |names: &[&str]| previous_rules_without(&[names, &[STORAGE_SNAPSHOTS]].concat());
     let rules_without =
@@ -172,6 +174,7 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
         rule.verbs = to_strings(&WRITE);
     }
     [
+        latest_rules_without(&[]),
         previous_rules_without(&[]),
         current_rules_without(&[]),
         current_rules_without(ADDED_WITH_EXTENSIONS),
@@ -258,6 +261,8 @@ const BUILDS: [&str; 3] = ["builds", "buildcacheentries", "imagetags"];
 const CLAIM: &str = "sandboxpools/claim";
 /// Added with apply version 16.
 const RESIZE: &str = "pods/resize";
+/// Added with apply version 17. Not granted to `view`, because a URL may contain a token.
+const WEBHOOKS: &str = "lifecyclewebhooks";
 const REVOCATIONS: &str = "revocations";
 /// The resources with which users run workloads.
 const WORKLOADS: [&str; 18] = [
@@ -332,7 +337,7 @@ fn roles() -> [Object; 6] {
         rule(&["create"], &[CLAIM]),
         rule(&["get", "update", "patch"], &[RESIZE]),
         rule(&WRITE, &BUILDS),
-        rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS, STORAGE_SNAPSHOTS]),
+        rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS, STORAGE_SNAPSHOTS, WEBHOOKS]),
     ];
     // No `get`: an upgrade would reveal every Secret to subjects already bound to the role.
     let edit = [&view[..], &write, &[rule(&WRITE, &["secrets"])]].concat();
@@ -600,7 +605,13 @@ mod tests {
         assert_eq!(verbs("poddisruptionbudgets"), [&READ[..], &WRITE].concat());
         assert_eq!(verbs("networkpolicies"), [&READ[..], &WRITE].concat());
 
-        for added in [&[RESIZE][..], &[STORAGE_SNAPSHOTS], ADDED_FOR_SANDBOXES, ADDED_FOR_TENANTS] {
+        for added in [
+            &[WEBHOOKS][..],
+            &[RESIZE],
+            &[STORAGE_SNAPSHOTS],
+            ADDED_FOR_SANDBOXES,
+            ADDED_FOR_TENANTS,
+        ] {
             for rule in &mut edit.rules {
                 rule.resources.retain(|resource| !added.contains(&&**resource));
             }

@@ -57,7 +57,7 @@ impl Exporter for ManualExporter {
 /// A server whose whole log is durable, and its exporter.
 fn server_with_exporter(cluster: &Cluster) -> (Server, Arc<ManualExporter>) {
     let exporter = ManualExporter::new();
-    let server = Server { exporter: Some(exporter.clone()), ..Server::new() };
+    let server = Server { exporters: vec![exporter.clone()], ..Server::new() };
     server.set_durable_index(cluster.index());
     (server, exporter)
 }
