@@ -1,5 +1,5 @@
-//! Detects the properties of this machine that saved memory depends on. CPU features come from
-//! CPUID, because the flags in `/proc/cpuinfo` change with the kernel.
+//! Detects the properties of this machine that saved memory depends on. On x86-64, CPU features
+//! come from CPUID, because the flags in `/proc/cpuinfo` change with the kernel.
 
 use std::path::Path;
 
@@ -7,6 +7,7 @@ use boss_proto::snapshots::requirements::{
     ARCHITECTURE, CGROUP, CPU, CpuFeatures, GUEST_FEATURES, PROCESS_FEATURES, Register, XSAVE,
     property,
 };
+use nix::unistd::{SysconfVar, sysconf};
 
 /// The CPUID leaf that describes the XSAVE area.
 const XSAVE_LEAF: u32 = 13;
@@ -29,7 +30,20 @@ pub(crate) fn container_properties() -> Vec<String> {
         properties.push(property(XSAVE, &format!("{enabled_bytes}-{supported_bytes}")));
     }
     properties.extend(detect(PROCESS_FEATURES).map(|name| property(CPU, name)));
+    if cfg!(target_arch = "aarch64") {
+        let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().unwrap_or_default();
+        properties.push(property("page-size", &page_bytes.to_string()));
+        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        properties.extend(aarch64_features(&cpuinfo).map(|name| property(CPU, name)));
+    }
     properties
+}
+
+/// Returns the hardware capabilities, by which programs choose their instructions on AArch64. Those
+/// that only reflect the kernel's timer and mitigations are left out.
+fn aarch64_features(cpuinfo: &str) -> impl Iterator<Item = &str> {
+    let line = cpuinfo.lines().find_map(|line| line.strip_prefix("Features")).unwrap_or_default();
+    line.split_whitespace().filter(|word| !matches!(*word, ":" | "evtstrm" | "ssbs"))
 }
 
 /// Returns the features of this CPU that a guest may depend on.
@@ -75,6 +89,12 @@ mod tests {
     use boss_proto::snapshots::requirements::is_needed_by_guests;
 
     use super::*;
+
+    #[test]
+    fn an_aarch64_checkpoint_needs_the_instructions_of_its_cpu() {
+        let cpuinfo = "processor\t: 0\nFeatures\t: fp evtstrm sve\n\nFeatures\t: fp evtstrm sve\n";
+        assert_eq!(Vec::from_iter(aarch64_features(cpuinfo)), ["fp", "sve"]);
+    }
 
     #[test]
     fn cpuid_has_every_needed_flag_that_the_kernel_lists() {

@@ -6,9 +6,15 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     object::Resource,
-    v1::{Build, BuildCacheEntry, BuildCacheEntrySpec, ImageTag, PodSnapshot, PodSpec},
+    v1::{
+        Build, BuildCacheEntry, BuildCacheEntrySpec, ImageTag, PodSnapshot, PodSpec, Secret,
+        ServiceAccount,
+    },
 };
 use boss_raft::state::{Record, View};
+use bytes::Bytes;
+
+use crate::sealing::Sealer;
 
 /// The name of the build controller.
 pub(crate) const CONTROLLER: &str = "builds";
@@ -18,6 +24,23 @@ pub(crate) const SECRETS_SUFFIX: &str = ".build-secrets";
 pub(crate) const CREDENTIALS_SUFFIX: &str = ".build-credentials";
 /// The key of an image pull secret.
 pub(crate) const DOCKER_CONFIG_KEY: &str = ".dockerconfigjson";
+
+/// Returns the contents of the image pull secrets of a pod and of its service account.
+pub(crate) fn docker_configs(
+    view: &View,
+    sealer: &Sealer,
+    namespace: &str,
+    pod: &PodSpec,
+) -> Vec<Bytes> {
+    let account = view.get(&Key::new(Kind::ServiceAccount, namespace, &*pod.service_account_name));
+    let account = account.and_then(|record| ServiceAccount::from_object(&record.object));
+    let inherited = account.into_iter().flat_map(|account| &account.image_pull_secrets);
+    let configs = pod.image_pull_secrets.iter().chain(inherited).filter_map(|reference| {
+        let record = view.get(&Key::new(Kind::Secret, namespace, &*reference.name))?;
+        sealer.open(Secret::from_object(&record.object)?).ok()?.data.remove(DOCKER_CONFIG_KEY)
+    });
+    configs.collect()
+}
 
 /// Returns the ImageTag that an image name has in a namespace. The tag of a pulled image does not
 /// count, or one `docker pull` would pin that name for all pods.

@@ -2,6 +2,7 @@
 //! storage or runtime.
 
 mod affinity_index;
+pub(crate) mod architectures;
 mod blocked;
 mod claims;
 pub mod classes;
@@ -47,6 +48,7 @@ use boss_raft::state::{
 };
 
 use self::{
+    architectures::Architectures,
     cluster::Candidate,
     inter_pod::InterPodConstraints,
     moves::Checkpoint,
@@ -55,7 +57,7 @@ use self::{
 };
 pub use self::{
     cluster::Cluster,
-    preempt::Preemption,
+    preempt::{Cause, Preemption},
     score::{ReadyEstimate, Score},
 };
 
@@ -146,7 +148,7 @@ fn can_use_ranking(cluster: &Cluster, pod: &Record, spec: &PodSpec) -> bool {
 
 /// Places the pod with its template's cached ranking. Returns `None` if it fits nowhere.
 fn place_by_ranking(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Option<Placement> {
-    let template = Template::new(&pod.key.namespace, spec);
+    let template = Template::new(&pod.key.namespace, spec, Architectures::of(cluster, pod));
     let mut ranking = cluster.rankings.take(&template);
     let constraints = InterPodConstraints::default();
     let last = Evaluator::new(cluster, pod, spec, &constraints).rank(&mut ranking);
@@ -217,6 +219,7 @@ struct Evaluator<'a> {
     spec: &'a PodSpec,
     constraints: &'a InterPodConstraints,
     images: Vec<String>,
+    architectures: Architectures,
     claims: Vec<Claim>,
     /// The checkpoint from which the pod continues, if any.
     checkpoint: Option<Checkpoint>,
@@ -231,7 +234,9 @@ impl<'a> Evaluator<'a> {
     ) -> Self {
         let images = images::needed_by(&pod.key.namespace, spec);
         let checkpoint = Checkpoint::of(cluster, pod);
-        Self { cluster, pod, spec, constraints, images, claims: cluster.claims_of(pod), checkpoint }
+        let architectures = Architectures::of(cluster, pod);
+        let claims = cluster.claims_of(pod);
+        Self { cluster, pod, spec, constraints, images, architectures, claims, checkpoint }
     }
 
     /// Evaluates nodes until the ranking has enough of them. Returns the last node taken in
@@ -327,6 +332,7 @@ impl<'a> Evaluator<'a> {
             });
         let reasons: Vec<Rejected> = files
             .into_iter()
+            .chain(self.architectures.check(node))
             .chain(under_pressure)
             .chain(no_address)
             .chain(inter_pod)

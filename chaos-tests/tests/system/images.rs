@@ -1,6 +1,8 @@
 //! Tests images on a cluster: private images from a real registry, garbage collection, and the
 //! status of containers that cannot start.
 
+#[cfg(target_arch = "x86_64")]
+mod architectures;
 mod fixture;
 mod image_cache;
 mod image_volumes;

@@ -24,6 +24,8 @@ use crate::{erofs::BLOCK, set_field};
 
 /// The first release with ID-mapped mounts and file handles for EROFS.
 const KERNEL_MIN: [u32; 2] = [5, 19];
+/// The first release whose EROFS reads blocks that are smaller than a page.
+const KERNEL_MIN_FOR_LARGE_PAGES: [u32; 2] = [6, 4];
 pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
 const LOOP_CONTROL: &str = "/dev/loop-control";
 const LOOP_CONFIGURE: libc::Ioctl = 0x4C0A;
@@ -41,8 +43,13 @@ pub fn check_support() -> Result<(), String> {
         return Err("the agent is not root: run it as root".to_owned());
     }
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).lt(KERNEL_MIN) {
-        return Err(format!("Linux {release} is too old: install Linux 5.19 or later"));
+    #[expect(unsafe_code, reason = "rustix is built without its wrapper")]
+    // SAFETY: the call takes no pointer.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let minimum = if page_bytes > BLOCK { KERNEL_MIN_FOR_LARGE_PAGES } else { KERNEL_MIN };
+    if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).lt(minimum) {
+        let [major, minor] = minimum;
+        return Err(format!("Linux {release} is too old: install Linux {major}.{minor} or later"));
     }
     for (path, module) in [(FUSE_DEVICE, "fuse"), (LOOP_CONTROL, "loop")] {
         File::open(path)

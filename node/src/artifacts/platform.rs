@@ -31,6 +31,15 @@ impl Platform {
         }
     }
 
+    /// The most capable machine of each architecture that Boss runs on.
+    pub(super) fn supported() -> [Self; 2] {
+        [("amd64", "v4"), ("arm64", "v8")].map(|(architecture, variant)| Self {
+            architecture: architecture.to_owned(),
+            os: "linux".to_owned(),
+            variant: Some(variant.to_owned()),
+        })
+    }
+
     /// Ranks how well an image for `self` runs on `machine`: higher is better, and `None` means not
     /// at all.
     pub(super) fn match_rank(&self, machine: &Self) -> Option<u32> {

@@ -28,6 +28,7 @@ use boss_raft::state::{
 use super::{
     Placement,
     affinity_index::AffinityIndex,
+    architectures::ArchitectureIndex,
     claims::Claims,
     images::{Images, needed_by},
     memory::MeasuredMemory,
@@ -48,6 +49,7 @@ pub struct Cluster {
     pods: HashMap<Key, AssignedPod>,
     images: Images,
     pulls: Pulls,
+    pub(super) architectures: ArchitectureIndex,
     pub(super) memory: MeasuredMemory,
     pub(super) claims: Claims,
     pub(super) affinity: AffinityIndex,
@@ -210,13 +212,17 @@ impl Cluster {
             self.rankings.clear();
         }
         self.rankings.invalidate(&name);
-        self.shares.replace_node(self.nodes.get(&name).map(|before| &**before), Some(&record));
+        let before = self.nodes.get(&name).map(|before| &**before);
+        self.shares.replace_node(before, Some(&record));
+        self.architectures.replace_node(before, Some(&record));
         self.nodes.insert(name, record);
     }
 
     /// Removes a node. Its pods' usage is kept, because they are still bound to its name.
     pub fn remove_node(&mut self, name: &NodeName) {
-        self.shares.replace_node(self.nodes.remove(name).as_deref(), None);
+        let before = self.nodes.remove(name);
+        self.shares.replace_node(before.as_deref(), None);
+        self.architectures.replace_node(before.as_deref(), None);
         self.images.remove(name);
         self.rankings.clear();
     }

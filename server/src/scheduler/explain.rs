@@ -185,6 +185,9 @@ impl ReasonSummary {
             Rejected::Feature { feature, field } => {
                 has(format!("no provider with feature {feature}, which {field} needs"))
             }
+            Rejected::Architecture { architecture } => {
+                is(&format!("{architecture}, which the pod's image does not run on"))
+            }
             Rejected::Checkpoint { missing } => {
                 text("lacks", "lack", format!("what the saved memory needs ({missing})"))
             }

@@ -34,6 +34,8 @@ pub(super) struct Images {
 struct ImageLocations {
     size_bytes: u64,
     nodes: HashSet<NodeName>,
+    /// Known only for snapshots.
+    architecture: String,
 }
 
 impl Images {
@@ -85,6 +87,7 @@ impl Images {
             Some(ImageLocations {
                 size_bytes: blobs.map(snapshots::blob_bytes).fold(0, u64::saturating_add),
                 nodes: status.nodes.iter().map(|node| NodeName::new(node.as_str())).collect(),
+                architecture: content.architecture.clone(),
             })
         });
         let memory = snapshot.and_then(SnapshotMemory::of);
@@ -98,6 +101,11 @@ impl Images {
     /// Returns the memory of the snapshot, if it includes any.
     pub(super) fn memory(&self, namespace: &str, snapshot: &str) -> Option<&SnapshotMemory> {
         self.memory.get(&snapshot_name(namespace, snapshot))
+    }
+
+    /// Returns the architecture of a captured snapshot, given its name in the index.
+    pub(super) fn architecture(&self, name: &str) -> Option<&String> {
+        Some(&self.by_name.get(name)?.architecture).filter(|name| !name.is_empty())
     }
 
     /// Records that a node has fetched the snapshots among these images. Nodes do not report such

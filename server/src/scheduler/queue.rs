@@ -17,6 +17,7 @@ use boss_raft::state::Record;
 use prost::Message;
 
 use super::{
+    architectures::Architectures,
     order::{Operation, Rank},
     shares::Shares,
 };
@@ -35,6 +36,8 @@ pub struct Signature {
     /// The encoded scheduling-relevant part of the spec.
     shape: Vec<u8>,
     scope: Scope,
+    /// Set when the pod is planned, because it depends on the cluster.
+    pub(super) architectures: Architectures,
 }
 
 /// The pods of a shape to which a verdict applies.
@@ -53,15 +56,17 @@ impl Signature {
     #[must_use]
     pub fn for_pod(pod: &Record) -> Self {
         let namespace = pod.key.namespace.clone();
+        let architectures = Architectures::Any;
         let Some(spec) = pod.pod().and_then(|pod| pod.spec.as_ref()) else {
-            return Self { namespace, request: None, shape: Vec::new(), scope: Scope::All };
+            let shape = Vec::new();
+            return Self { namespace, request: None, shape, scope: Scope::All, architectures };
         };
         let group = pod.metadata().labels.get(boss_proto::queue::GROUP).cloned();
         let request = Operation::of(pod).map(|operation| {
             (operation, snapshots::used_by(spec).map(str::to_owned).chain(group).collect())
         });
         let scope = if depends_on_other_pods(spec) { Scope::labelled(pod) } else { Scope::All };
-        Self { namespace, request, shape: shape_of(spec), scope }
+        Self { namespace, request, shape: shape_of(spec), scope, architectures }
     }
 
     /// Narrows the signature to pods with the same namespace and labels.
@@ -259,6 +264,16 @@ impl Queue {
     /// Wakes the shapes of the pods that have `spec.queue`.
     pub(super) fn wake_queued(&mut self) {
         self.wake_if(|signature, _| signature.request.is_some());
+    }
+
+    /// Wakes the shapes that wait for this image's lookup, or that its result may have restricted.
+    pub(super) fn wake_for_image(&mut self, namespace: &str, image: &str) {
+        self.wake_if(|signature, _| match &signature.architectures {
+            _ if signature.namespace != namespace => false,
+            Architectures::Any => false,
+            Architectures::Only(_) => true,
+            Architectures::Unresolved(name) => name == image,
+        });
     }
 
     fn wake_if(&mut self, may_fit: impl Fn(&Signature, &Record) -> bool) {

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use boss_proto::{ids::NodeName, v1::PodSpec};
 
 use super::{
+    architectures::Architectures,
     images::needed_by,
     queue::shape_of,
     score::{ReadyEstimate, Score},
@@ -20,11 +21,12 @@ const TEMPLATES_MAX: usize = 16;
 pub(super) struct Template {
     shape: Vec<u8>,
     images: Vec<String>,
+    architectures: Architectures,
 }
 
 impl Template {
-    pub(super) fn new(namespace: &str, spec: &PodSpec) -> Self {
-        Self { shape: shape_of(spec), images: needed_by(namespace, spec) }
+    pub(super) fn new(namespace: &str, spec: &PodSpec, architectures: Architectures) -> Self {
+        Self { shape: shape_of(spec), images: needed_by(namespace, spec), architectures }
     }
 }
 

@@ -127,6 +127,9 @@ fn remedy(node: &NodeName, reason: &Rejected, allocatable: Option<&ResourceAmoun
         Rejected::Feature { feature, field } => {
             format!("remove {field}, or add a node whose provider has the feature {feature}")
         }
+        Rejected::Architecture { architecture } => {
+            format!("use an image for {architecture}, or add a node of the image's architecture")
+        }
         Rejected::Checkpoint { missing } => {
             format!("add a node with {missing}, or start the pod without its memory")
         }

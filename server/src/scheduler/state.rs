@@ -5,7 +5,10 @@
 mod events;
 mod queued;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use boss_proto::{
     ids::NodeName,
@@ -24,13 +27,14 @@ use boss_raft::state::{
 pub use self::queued::Decision;
 use super::{
     Cluster, NoFit, Placement, Preemption,
+    architectures::{Architectures, ImageKey},
     blocked::BlockedPods,
     cluster::priority_of,
     find_placement,
     moves::{self, Checkpoint},
     order::{Operation, awaits_binding, awaits_resume},
     place, place_on,
-    preempt::{preempt, reclaim},
+    preempt::{Cause, is_warm, preempt, preempt_warm, reclaim},
     queue::{Queue, QueuedPod, Signature},
 };
 
@@ -48,6 +52,8 @@ pub struct SchedulerState {
     changed_pods: Vec<Arc<Record>>,
     /// The PodDisruptionBudgets, which preemption tries not to violate.
     budgets: Vec<Arc<Record>>,
+    /// The images to look up, each with a pod that waits for it.
+    unresolved: BTreeMap<ImageKey, Arc<Record>>,
 }
 
 /// The inputs of a plan besides the scheduler's own state.
@@ -102,7 +108,7 @@ struct Unschedulable {
     message: Arc<str>,
     /// The pods to which the reason applies.
     signature: Signature,
-    preemption: Option<Preemption>,
+    preemption: Option<Box<Preemption>>,
 }
 
 impl SchedulerState {
@@ -122,18 +128,28 @@ impl SchedulerState {
     }
 
     /// Records the memory that nodes have measured. Call it once a second.
-    pub fn tick_memory(
-        &mut self,
-        reports: &std::collections::BTreeMap<NodeName, boss_proto::v1::NodeMemory>,
-    ) {
+    pub fn tick_memory(&mut self, reports: &BTreeMap<NodeName, boss_proto::v1::NodeMemory>) {
         for node in self.cluster.memory.tick(reports) {
             self.cluster.rankings.invalidate(&node);
         }
     }
 
-    /// Gives another model of the cluster the measured memory of this one.
-    pub(crate) fn copy_memory_to(&self, cluster: &mut Cluster) {
+    /// Gives another model of the cluster the measured memory and the image lookups of this one.
+    pub(crate) fn copy_reports_to(&self, cluster: &mut Cluster) {
         cluster.memory.clone_from(&self.cluster.memory);
+        cluster.architectures.images.clone_from(&self.cluster.architectures.images);
+    }
+
+    /// Returns the images that pods have begun to wait for since the last call.
+    pub(crate) fn take_unresolved(&mut self) -> BTreeMap<ImageKey, Arc<Record>> {
+        std::mem::take(&mut self.unresolved)
+    }
+
+    /// Records the architectures of an image, or forgets them.
+    pub(crate) fn set_architectures(&mut self, key: ImageKey, found: Option<BTreeSet<String>>) {
+        self.queue.wake_for_image(&key.0, &key.1);
+        self.cluster.architectures.images.remove(&key);
+        self.cluster.architectures.images.extend(found.map(|set| (key, set)));
     }
 
     /// Whether any node has measured room for `bytes` of memory.
@@ -159,9 +175,15 @@ impl SchedulerState {
         let mut plan = Plan::default();
         let mut quotas = QuotaForecast::new(context.view);
         while !plan.is_full()
-            && let Some(pending) = self.queue.pop(&self.cluster.shares)
+            && let Some(mut pending) = self.queue.pop(&self.cluster.shares)
         {
             let key = pending.record.key.clone();
+            pending.signature.architectures = Architectures::of(&self.cluster, &pending.record);
+            if let Architectures::Unresolved(image) = &pending.signature.architectures {
+                self.unresolved.insert((key.namespace, image.clone()), pending.record.clone());
+                self.queue.park(pending, Arc::default());
+                continue;
+            }
             let reserved = self.cluster.unreserve(&key);
             if Operation::of(&pending.record).is_some() {
                 self.plan_queued(pending, context, &mut quotas, &mut plan);
@@ -201,7 +223,7 @@ impl SchedulerState {
         let placement =
             self.with_reservations(pod, context, |state| place(&mut state.cluster, pod));
         placement.map_err(|no_fit| {
-            let preemption = self.find_victims(pod, &no_fit, context);
+            let preemption = self.find_victims(pod, &no_fit, context).map(Box::new);
             let message = no_fit.message();
             let (message, signature) = match &preemption {
                 // The next pod of this shape needs its own victims, so the verdict applies to this
@@ -228,8 +250,12 @@ impl SchedulerState {
         no_fit: &NoFit,
         context: &PlanContext<'_>,
     ) -> Option<Preemption> {
+        if is_warm(pod) {
+            return None;
+        }
         let can_hibernate = |victim: &Record| (context.can_hibernate)(context.view, victim);
-        reclaim(&mut self.cluster, pod, no_fit, &self.budgets, can_hibernate)
+        preempt_warm(&mut self.cluster, pod, context.view)
+            .or_else(|| reclaim(&mut self.cluster, pod, no_fit, &self.budgets, can_hibernate))
             .or_else(|| preempt(&mut self.cluster, pod, no_fit, &self.budgets))
     }
 
@@ -254,11 +280,13 @@ impl SchedulerState {
     ) {
         let Unschedulable { message, signature, preemption } = unschedulable;
         self.queue.park(QueuedPod { signature, ..pending.clone() }, message.clone());
-        if needs_status(&pending.record, &message) {
+        // Clients give up on an unschedulable pod, and warm sandboxes are gone in a moment.
+        let is_brief = preemption.as_ref().is_some_and(|found| found.cause == Cause::Warm);
+        if !is_brief && needs_status(&pending.record, &message) {
             plan.unschedulable.push((pending.clone(), message));
         }
         if let Some(preemption) = preemption {
-            self.start_preemption(pending, preemption, plan);
+            self.start_preemption(pending, *preemption, plan);
         }
     }
 
@@ -284,6 +312,13 @@ impl SchedulerState {
             return None;
         }
         if self.queue.len().1 > 0 && self.queue.verdict(&Signature::for_pod(pod)).is_some() {
+            return None;
+        }
+        // The event with a new snapshot's architecture may not have been applied yet.
+        if self.cluster.architectures.is_mixed()
+            && (pod.is_pod_matching(|pod| pod.uses_snapshot)
+                || matches!(Architectures::of(&self.cluster, pod), Architectures::Unresolved(_)))
+        {
             return None;
         }
         let placement = find_placement(&mut self.cluster, pod)?;

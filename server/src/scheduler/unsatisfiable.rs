@@ -13,7 +13,7 @@ use boss_raft::state::{
     quota::QuotaForecast,
 };
 
-use super::{Cluster, NoFit, moves::Checkpoint, node_groups};
+use super::{Cluster, NoFit, architectures::Architectures, moves::Checkpoint, node_groups};
 
 /// Explains why the pod would fit no node even if only the `remaining` pods were left.
 pub(super) fn exceeds_nodes(
@@ -30,7 +30,12 @@ pub(super) fn exceeds_nodes(
     }
     let checkpoint = Checkpoint::of(cluster, pod);
     let mut rejected = Vec::new();
+    let architectures = Architectures::of(cluster, pod);
     for (name, candidate) in cluster.candidates() {
+        if let Some(reason) = architectures.check(candidate.node) {
+            rejected.push((name.clone(), vec![reason]));
+            continue;
+        }
         let used = usage.remove(name).unwrap_or_default();
         let reasons = match providers_for(spec, candidate.node, &used) {
             Ok(mut providers) => vec![checkpoint.as_ref()?.retain_able(&mut providers).err()?],

@@ -104,7 +104,9 @@ pub(crate) fn choose_node(
         let is_untainted = node.spec.as_ref().is_none_or(|spec| spec.taints.is_empty());
         let mut hasher = DefaultHasher::new();
         (namespace, key, &record.key.name).hash(&mut hasher);
-        is_selected.then(|| (is_untainted, hasher.finish(), &record.key.name))
+        // Builds use each other's images, so they must agree on a default architecture.
+        let is_default = crate::scheduler::architectures::of_node(node) == Some("amd64");
+        is_selected.then(|| ((is_untainted, is_default), hasher.finish(), &record.key.name))
     });
     ranked.max().map(|(_, _, name)| name.to_string())
 }

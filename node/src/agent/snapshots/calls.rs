@@ -65,6 +65,12 @@ pub(in crate::agent) async fn serve(
             }
             Some(Body::Send(call)) => outgoing = Some(images.open_outgoing(&call).await?),
             Some(Body::Prepare(call)) => response = Box::pin(prepare(call, images)).await,
+            Some(Body::Architectures(call)) => {
+                let configs = call.docker_configs.iter();
+                let logins: Vec<_> = configs.flat_map(|text| Credentials::parse(text)).collect();
+                let name = reference(&call.image)?;
+                response.architectures = images.architectures(&name, &logins).await?;
+            }
             Some(Body::Push(call)) => response.digest = push(call, images).await?,
             None => {
                 return Err(CallError::Other(

@@ -145,6 +145,12 @@ pub enum Rejected {
         /// The first field that needs it.
         field: String,
     },
+    /// The pod's images or files are for another CPU architecture.
+    #[error("the pod's image does not run on {architecture}")]
+    Architecture {
+        /// The node's architecture.
+        architecture: String,
+    },
     /// The node cannot restore the pod's saved memory.
     #[error("the node lacks what the saved memory needs: {missing}")]
     Checkpoint {
@@ -244,6 +250,7 @@ impl Rejected {
             | Self::Network { .. }
             | Self::Port { .. }
             | Self::Claim(_)
+            | Self::Architecture { .. }
             | Self::Checkpoint { .. }
             | Self::Feature { .. } => Reason::Unschedulable,
         }

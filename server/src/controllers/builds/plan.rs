@@ -191,16 +191,8 @@ impl Builder {
 
     /// Returns the credentials that a step's pod would have for pulling.
     fn docker_configs(&self) -> Vec<Bytes> {
-        let view = self.engine.view();
-        let account = view.get(&self.key_of(Kind::ServiceAccount, &self.pod.service_account_name));
-        let account = account.and_then(|record| v1::ServiceAccount::from_object(&record.object));
-        let inherited = account.into_iter().flat_map(|account| &account.image_pull_secrets);
-        let configs = self.pod.image_pull_secrets.iter().chain(inherited).filter_map(|reference| {
-            let record = view.get(&self.key_of(Kind::Secret, &reference.name))?;
-            let secret = self.engine.context.sealer.open(v1::Secret::from_object(&record.object)?);
-            secret.ok()?.data.remove(builds::DOCKER_CONFIG_KEY)
-        });
-        configs.collect()
+        let sealer = &self.engine.context.sealer;
+        builds::docker_configs(&self.engine.view(), sealer, &self.key.namespace, &self.pod)
     }
 
     async fn checksums(&self, plan: &Plan) -> Result<HashMap<String, String>, Failure> {

@@ -77,7 +77,7 @@ impl Controller for NodeGroups {
             plan = hand_off_if(true, || {
                 let mut cluster = Cluster::from_view(&view);
                 self.scheduler
-                    .with_state(&self.leader.view(), |state| state.copy_memory_to(&mut cluster));
+                    .with_state(&self.leader.view(), |state| state.copy_reports_to(&mut cluster));
                 let random = || self.clock.random_u64();
                 self.planner.plan(&view, cluster, self.clock.unix_millis(), &random)
             });

@@ -1,6 +1,7 @@
 //! The scheduler's control loop: updates the scheduler state from events, commits each plan as one
 //! log entry, and records events. The placement decisions are in `scheduler`.
 
+mod lookups;
 mod requests;
 
 use std::{sync::Arc, time::Duration};
@@ -23,7 +24,7 @@ use boss_raft::{
 };
 use boss_trace::{Span, TraceContext};
 
-use self::requests::Requests;
+use self::{lookups::Lookups, requests::Requests};
 use super::disruption;
 use crate::{
     controllers::{
@@ -38,7 +39,7 @@ use crate::{
     metric_definitions as metric,
     scan::scan,
     scheduler::{
-        Placement, Preemption,
+        Cause, Placement, Preemption,
         cluster::priority_of,
         place_on_create::{PlaceOnCreate, schedule_span},
         state::{Decision, Plan, PlanContext, SchedulerState, is_ready},
@@ -62,6 +63,7 @@ pub(crate) struct Scheduling {
     events: Recorder,
     place_on_create: PlaceOnCreate,
     backpressure: Backpressure,
+    lookups: Lookups,
     watches: Option<Watches>,
 }
 
@@ -87,9 +89,10 @@ impl Scheduling {
     /// through `PlaceOnCreate`.
     #[must_use]
     pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+        let lookups = Lookups::new(context.sessions, context.sealer);
         let ControllerContext { leader, clock, events, place_on_create, backpressure, .. } =
             context;
-        Self { leader, clock, events, place_on_create, backpressure, watches: None }
+        Self { leader, clock, events, place_on_create, backpressure, lookups, watches: None }
     }
 
     /// Applies new events to the scheduler state, building the state first if there is none.
@@ -192,6 +195,8 @@ impl Controller for Scheduling {
                 };
                 scan(&view, || state.plan(&context))
             });
+            let unresolved = self.with_state(SchedulerState::take_unresolved);
+            self.lookups.start(&self.leader.view(), unresolved);
             if plan.is_empty() {
                 break;
             }
@@ -222,6 +227,10 @@ impl Controller for Scheduling {
         let result = tokio::select! {
             received = watches.receive() => received,
             () = self.place_on_create.unconfirmed_added() => Ok(()),
+            (image, found) = self.lookups.next() => {
+                self.with_state(|state| state.set_architectures(image, found));
+                Ok(())
+            }
         };
         match result {
             Ok(()) => {}
@@ -329,7 +338,7 @@ fn apply_outcomes(
                 }
             }
         }
-        if preemption.is_reclaim {
+        if preemption.cause == Cause::Reclaim {
             metrics::counter!(metric::POD_QUEUE_RECLAIMED).increment(deleted.len() as u64);
         }
         let new_events = preemption_events(&pending.record, &preemption, &deleted);
@@ -361,29 +370,29 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
     let mut outcomes = outcomes?;
     let message = "preempted by a pod with a higher priority";
     let mut deletions = Vec::new();
-    let mut hibernations = Vec::new();
-    let mut is_hibernated = Vec::new();
+    let mut writes = Vec::new();
+    let mut is_disruption = Vec::new();
     let victims = plan.preempting.iter().flat_map(|(_, preemption)| {
-        preemption.victims.iter().map(|victim| (victim, preemption.is_reclaim))
+        preemption.victims.iter().map(|victim| (victim, preemption.cause))
     });
-    for (victim, is_reclaim) in victims {
-        let hibernation = if is_reclaim {
-            Some(requests::reclaim(victim))
-        } else {
-            super::moves::hibernate_victim(&leader.view(), victim)
+    for (victim, cause) in victims {
+        let write = match cause {
+            Cause::Priority => super::moves::hibernate_victim(&leader.view(), victim),
+            Cause::Reclaim => Some(requests::reclaim(victim)),
+            // A sandbox that has just been claimed must stay.
+            Cause::Warm => Some(Write::kill_unchanged(victim)),
         };
-        is_hibernated.push(hibernation.is_some());
-        match hibernation {
-            Some(write) => hibernations.push(write),
+        is_disruption.push(write.is_none());
+        match write {
+            Some(write) => writes.push(write),
             None => deletions.push((victim.clone(), message.to_owned())),
         }
     }
-    let mut hibernated = leader.write(hibernations).await?.into_iter();
+    let mut written = leader.write(writes).await?.into_iter();
     let mut deleted =
         disruption::delete(leader, &deletions, "PreemptionByScheduler", now_ms).await?.into_iter();
-    let outcome =
-        |is_hibernated: bool| if is_hibernated { hibernated.next() } else { deleted.next() };
-    outcomes.extend(is_hibernated.into_iter().filter_map(outcome));
+    let outcome = |is_disruption: bool| if is_disruption { deleted.next() } else { written.next() };
+    outcomes.extend(is_disruption.into_iter().filter_map(outcome));
     Ok(outcomes)
 }
 
@@ -495,7 +504,10 @@ fn preemption_events(pod: &Record, preemption: &Preemption, victims: &[&Record])
         message,
         event_type,
     };
-    if preemption.is_reclaim {
+    if preemption.cause == Cause::Warm {
+        return Vec::new();
+    }
+    if preemption.cause == Cause::Reclaim {
         // The pods belong to different tenants, so no event names another pod.
         let message = "hibernated for a namespace below its guaranteed share";
         let event = |victim: &&Record| {

@@ -89,7 +89,9 @@ impl<'a> Round<'a> {
             let has_snapshots =
                 providers.any(|provider| Feature::Snapshots.is_offered_by(provider));
             let accepts_layers = has_snapshots && !is_cordoned;
-            let node = SnapshotNode { is_ready: is_ready(node), accepts_layers, is_cordoned };
+            let architecture = crate::scheduler::architectures::of_node(node).map(str::to_owned);
+            let is_ready = is_ready(node);
+            let node = SnapshotNode { architecture, is_ready, accepts_layers, is_cordoned };
             Some((record.key.name.clone(), node))
         });
         let records = KINDS.into_iter().flat_map(|kind| view.list(kind, None));

@@ -41,6 +41,42 @@ fn only_node_changes_that_affect_placement_wake_parked_pods() {
     }
 }
 
+const AMD64: &str = "amd cpu=1 label=kubernetes.io/arch:amd64";
+const ARM64: &str = "arm cpu=8 label=kubernetes.io/arch:arm64";
+
+#[test]
+fn a_pod_that_waits_for_one_architecture_blocks_no_pod_of_the_same_shape() {
+    let mut state = state_with(&[AMD64, ARM64]);
+    for (name, image) in [("a", "x86"), ("b", "x86"), ("c", "unknown")] {
+        let pod = pod(name, spec(&format!("cpu=1 image={image}:1")), "", "");
+        assert!(state.place_new(&pod).is_none());
+        state.set_pod(&pod);
+    }
+    assert!(next_plan(&mut state).is_empty());
+    for key in state.take_unresolved().into_keys() {
+        let found = key.1.contains("x86").then(|| "amd64".to_owned());
+        state.set_architectures(key, Some(found.into_iter().collect()));
+    }
+    let plan = next_plan(&mut state);
+    let bound = plan.bound.iter().map(|(pod, place)| (&*pod.record.key.name, place.node.as_str()));
+    assert_eq!(Vec::from_iter(bound), [("a", "amd"), ("c", "arm")]);
+    assert!(plan.unschedulable[0].1.contains("is arm64"), "{plan:?}");
+}
+
+#[test]
+fn images_are_not_looked_up_once_the_cluster_has_one_architecture() {
+    let mut state = state_with(&[AMD64, ARM64, ARM64]);
+    state.cluster.remove_node(&NodeName::new("arm"));
+    assert!(state.place_new(&pod("a", spec("cpu=1 image=a:1"), "", "")).is_some());
+}
+
+#[test]
+fn a_stopped_pod_moves_only_within_its_architecture() {
+    let mut state = state_with(&[AMD64, ARM64]);
+    let stopped = pod("a", PodSpec { run_state: "Stopped".into(), ..spec("cpu=1") }, "amd", "");
+    assert!(state.place_move(&stopped).unwrap_err().contains("is arm64"));
+}
+
 fn pod_with_priority(name: &str, text: &str, priority: i32, node_name: &str) -> Arc<Record> {
     let spec = PodSpec { priority: Some(priority), ..spec(text) };
     pod(name, spec, node_name, if node_name.is_empty() { "" } else { "Running" })

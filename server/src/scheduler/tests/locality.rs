@@ -42,6 +42,20 @@ fn a_pod_prefers_the_nodes_that_have_the_snapshot_of_its_own_namespace() {
 }
 
 #[test]
+fn a_snapshot_runs_only_on_its_architecture() {
+    let mut cluster =
+        cluster("n1 cpu=16 label=kubernetes.io/arch:amd64 | n2 label=kubernetes.io/arch:arm64");
+    let mut built =
+        v1::PodSnapshot::from_object(&snapshot("default", "n3").object).unwrap().clone();
+    built.status.as_mut().unwrap().content =
+        Some(v1::ImageContent { architecture: "arm64".into(), ..Default::default() });
+    let built = record(built.into_object());
+    cluster.set_snapshot(&built.key, Some(&*built));
+    assert_eq!(chosen(&mut cluster, "cpu=1 image=snapshot.boss.dev/base"), "n2");
+    assert!(place(&mut cluster, &spec("cpu=8 image=snapshot.boss.dev/base")).is_err());
+}
+
+#[test]
 fn a_pull_goes_to_the_node_with_more_bandwidth() {
     check("n1 cpu=16 | n2 bandwidth=1Gi", "cpu=1 image=a:1", "n2");
     check("n1 cpu=16 bandwidth=1Mi | n2", "cpu=1 image=a:1", "n2");

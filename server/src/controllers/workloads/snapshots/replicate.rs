@@ -170,7 +170,10 @@ impl Snapshots {
         // Drop the reports that the stored status already reflects.
         reports.missing.retain(|node| stored.nodes.contains(node));
         reports.stored.retain(|node| stored.lists(node));
-        let policy = Policy { kind, replicas: replicas as usize, seed };
+        let architecture = PodSnapshot::from_object(&record.object)
+            .and_then(|snapshot| Some(&*snapshot.status.as_ref()?.content.as_ref()?.architecture))
+            .filter(|name| !name.is_empty());
+        let policy = Policy { kind, replicas: replicas as usize, seed, architecture };
         let targets = copies::plan(policy, next, &round.nodes, reports);
         // A node may fetch the blobs only after the stored status lists it.
         for node in targets.into_iter().filter(|node| stored.lists(node)) {
