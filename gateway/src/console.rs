@@ -14,6 +14,7 @@ mod images;
 mod login;
 mod params;
 mod problem;
+mod records;
 mod run;
 mod secrets;
 mod session;
@@ -116,8 +117,9 @@ impl Console {
             return Box::pin(login::serve(self, &name, parts, body)).await;
         }
         // A browser cannot add headers to WebSocket and download requests.
-        let is_link =
-            parts.method == Method::GET && matches!(name.as_str(), "socket" | "file" | "log");
+        let is_link = parts.method == Method::GET
+            && (matches!(name.as_str(), "socket" | "file" | "log")
+                || parts.headers.contains_key(header::SEC_WEBSOCKET_KEY));
         let caller = Box::pin(self.authenticate(&mut parts, is_link)).await;
         if name == "socket" {
             return socket::accept(self, &parts, caller.map(|(client, _)| client));

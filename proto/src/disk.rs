@@ -55,6 +55,8 @@ words! {
         Trash = "Trash",
         /// The logs of containers that have exited.
         FinishedLogs = "FinishedLogs",
+        /// The usage, commands and output in sandbox records.
+        Records = "Records",
         /// Images from registries.
         PulledImages = "PulledImages",
         /// The indexes and the compressed content of images, which other nodes load on demand.
@@ -106,6 +108,7 @@ impl DataKind {
             Self::Agent => (OnlyCopy, "cannot be freed"),
             Self::Trash => (Spare, "bossctl volume purge ID"),
             Self::FinishedLogs => (Spare, "bossctl rm POD"),
+            Self::Records => (Spare, "freed after seven days"),
             Self::PulledImages => (Cache, "bossctl image prune"),
             Self::ImageIndexes => (Cache, "bossctl delete imageindex NAME"),
             Self::ConvertedImages => (Cache, "freed some time after its last use"),

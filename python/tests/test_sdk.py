@@ -35,6 +35,16 @@ class SharedSandbox(unittest.TestCase):
             self.box.run("exit 4", check=True)
         self.assertEqual(failed.exception.result.exit_code, 4)
 
+    def test_a_deleted_sandbox_has_a_record(self) -> None:
+        with Sandbox(IMAGE, network="none", labels={"test": "record"}) as box:
+            box.run("echo failing; exit 3")
+        with boss.Client() as client:
+            (listed,) = client.history("test=record")
+            record = client.sandbox_record(listed.id)
+            self.assertRaises(boss.NotFound, client.sandbox_record, "never-created")
+        self.assertEqual((record.name, record.reason, record.events[0].type), (box.name, "Deleted", "Created"))
+        self.assertEqual((record.commands[-1].exit_code, record.commands[-1].output), (3, b"failing\n"))
+
     def test_a_timeout_keeps_the_output(self) -> None:
         with self.assertRaises(boss.CommandTimeout) as timed_out:
             self.box.run("echo begun; sleep 600", timeout="1s")

@@ -178,6 +178,9 @@ pub struct Logs {
     /// Prefix each line with the pod's name
     #[arg(long)]
     pub prefix: bool,
+    /// Print the end of the log from the sandbox's record, also after its deletion
+    #[arg(long, conflicts_with = "follow")]
+    pub history: bool,
 }
 
 /// The arguments of `bossctl exec`.

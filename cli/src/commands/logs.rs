@@ -2,6 +2,7 @@
 
 mod lines;
 mod multi_pod;
+mod recorded;
 
 use boss_client::{
     Error, Query, Sandbox,
@@ -23,6 +24,19 @@ use crate::{
 };
 
 pub(super) async fn run(args: &args::Logs, session: &Session) -> Result<Exit, Failure> {
+    if args.history {
+        return Box::pin(recorded::run(args, session)).await;
+    }
+    match print_current(args, session).await {
+        Err(failure) if failure.exit == Exit::NotFound => {
+            Box::pin(recorded::fall_back(args, session, failure)).await
+        }
+        result => result,
+    }
+}
+
+/// Prints the logs of existing pods.
+async fn print_current(args: &args::Logs, session: &Session) -> Result<Exit, Failure> {
     let since = since(args, session);
     if args.all_containers {
         return print_all_containers(args, since, session).await;

@@ -47,6 +47,20 @@ async function statusWith(page: Page, token: string): Promise<number> {
 }
 
 test(
+  "a deleted sandbox is found by its label, and its output stays text",
+  inBrowser(async (page) => {
+    await bossctl("run --rm --network none --name episode --label job=7 localhost/shell echo", "<b>done</b>");
+    await page.goto("");
+    await open(page, "History");
+    await page.getByRole("searchbox").fill("job=7");
+    await button(page, "Search").click();
+    await link(page.getByRole("table"), "episode").click();
+    await see(region(page, "Summary"), "Completed");
+    await see(page.getByRole("group", { name: "End of the log" }), "<b>done</b>");
+  }),
+);
+
+test(
   "a tenant sees their own objects, and a Secret's value only on request",
   inBrowser(
     async (page) => {

@@ -39,6 +39,8 @@ const PAGES = {
   [`builds/team/${build}`]: "RUN echo",
   [`builds/team/${build}/logs`]: "built 42",
   tokens: "Create token",
+  history: "Running",
+  "history/team/busy": "Peak memory",
   "deployments/team/web/logs": /2 sandboxes.*request 7/,
   [`deployments/team/${LONG_NAME}/logs`]: "long name",
   "quotas/team/limits": "3Gi of 4Gi",

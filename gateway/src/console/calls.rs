@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Console, apply, audit, drain, edit, images, params::Params, problem::Problem, run, secrets,
-    tokens, usage,
+    Console, apply, audit, drain, edit, images, params::Params, problem::Problem, records, run,
+    secrets, tokens, usage,
 };
 
 /// The same field manager as `bossctl`, so that a manifest can be applied with either.
@@ -74,6 +74,8 @@ pub(super) fn call<'a>(
         "usage.disk" => Box::pin(usage::disk(client, params)),
         "usage.history" => Box::pin(usage::history(client, params)),
         "usage.report" => Box::pin(usage::report(client, params)),
+        "records" => Box::pin(records::list(client, params)),
+        "record" => Box::pin(records::get(client, params)),
         "drain" => Box::pin(drain::drain(client, params)),
         "audit" => Box::pin(audit::records(client, params)),
         _ => Box::pin(call_pod_method(params.sandbox(client), method, params)),

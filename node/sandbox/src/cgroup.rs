@@ -34,7 +34,8 @@ pub use reader::UsageReader;
 pub use resize::resize;
 pub use unified::SetupError;
 pub use usage::{
-    MemoryStats, UnbackedMemory, Usage, anonymous_bytes, cpu_time, unbacked_memory, usage,
+    MemoryStats, UnbackedMemory, Usage, anonymous_bytes, cpu_time, peak_memory_bytes,
+    unbacked_memory, usage,
 };
 
 /// A cgroup to create and join, with the settings to write first.

@@ -4,6 +4,7 @@
 //! `commands/ID/` in the sandbox's directory holds a command's [`record`] and its [`output`]. The
 //! next sandbox of the same container inherits `commands`.
 
+pub mod execs;
 pub mod output;
 pub mod record;
 

@@ -53,6 +53,12 @@ pub struct Reading {
     pub cpu_micros: u64,
     /// The working set, integrated over time.
     pub memory_kib_seconds: u64,
+    /// The kernel's peak of the memory usage, or else the largest sample.
+    #[serde(default)]
+    pub peak_memory_bytes: u64,
+    /// The highest CPU usage between two samples.
+    #[serde(default)]
+    pub peak_cpu_millicores: u64,
 }
 
 /// The meter of the calling monitor's sandbox. Its `Duration`s are readings of the boot clock.
@@ -126,6 +132,11 @@ impl Meter {
         reading.memory_kib_seconds = reading.memory_kib_seconds.saturating_add(kib_seconds);
         let cpu_used = Duration::from_micros(cpu_micros.saturating_sub(reading.cpu_micros));
         self.is_idle = cpu_used <= elapsed * IDLE_CPU_PERCENT / 100;
+        let peak_bytes = cgroup::peak_memory_bytes(&self.cgroups).unwrap_or(usage.memory_bytes);
+        reading.peak_memory_bytes = reading.peak_memory_bytes.max(peak_bytes);
+        // The last interval can be too short for the resolution of the CPU time.
+        let millicores = cpu_used.as_micros() / elapsed.max(INTERVAL_MIN).as_millis();
+        reading.peak_cpu_millicores = reading.peak_cpu_millicores.max(millicores as u64);
         // An external runtime may already have removed the cgroups.
         reading.cpu_micros = reading.cpu_micros.max(cpu_micros);
         reading.sampled_at_us = unix_micros;

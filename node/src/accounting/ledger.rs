@@ -179,6 +179,7 @@ mod tests {
             sampled_at_us: seconds * MICROS_PER_SECOND,
             cpu_micros: seconds * 7 / 3,
             memory_kib_seconds: seconds,
+            ..Reading::default()
         };
         MeterFile { sandbox: sandbox.to_string(), reading: Some(reading) }
     }

@@ -248,7 +248,7 @@ fn key_of(event: &NewEvent) -> Key {
 }
 
 /// FNV-1a: stable over versions of Boss and Rust, which the standard hasher is not.
-fn fnv1a(parts: &[&str]) -> u64 {
+pub(crate) fn fnv1a(parts: &[&str]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

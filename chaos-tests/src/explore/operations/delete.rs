@@ -7,7 +7,7 @@ use super::{Done, Operation};
 use crate::explore::{
     checks,
     fault::Guarantee,
-    model::{Model, Origin, tenant},
+    model::{Model, Origin, State, tenant},
     step::Step,
     world::{SECRET, World},
 };
@@ -67,7 +67,27 @@ async fn wait_until_gone(world: &mut World, slot: usize) -> Done {
         None => Ok(()),
     })
     .await?;
+    // A backup has no records.
+    if !world.model.was_restored {
+        checks::eventually(async || check_record(world, slot).await).await?;
+    }
     world.model.sandboxes.remove(&slot);
+    Ok(())
+}
+
+async fn check_record(world: &World, slot: usize) -> Done {
+    let name = world.name(slot);
+    let output = world.bossctl.run(&["-n", tenant(slot), "history", &name, "-o", "json"]).await;
+    let record: v1::SandboxRecord = serde_json::from_str(&output.stdout).unwrap_or_default();
+    let Model { sandboxes, has_lost_node, is_disk_filled, .. } = &world.model;
+    let was_running = sandboxes.get(&slot).is_some_and(|sandbox| sandbox.state == State::Running);
+    let lacks_usage =
+        was_running && !has_lost_node && !is_disk_filled && record.containers.is_empty();
+    if record.state != "Deleted" || record.reason.is_empty() || lacks_usage {
+        return Err(
+            Guarantee::RecordIsKept.violated("a record is incomplete", format!("{output:?}"))
+        );
+    }
     Ok(())
 }
 

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The number of logs that the servers let one user read at once.
-const PODS_MAX: usize = 50;
+pub(super) const PODS_MAX: usize = 50;
 /// The number of lines buffered for standard output.
 const LINES_MAX: usize = 256;
 /// The number of extra lines that are requested when a log is resumed, to overlap with those

@@ -17,6 +17,7 @@ const PATHS = {
   images: "M2 5.5h9V14H2zM5 5.5V2h9v8.5h-3",
   builds: "M2 3h12v10H2zM2 8h12M6 3v5M10 8v5",
   namespaces: "M2 5V2h3M11 2h3v3M14 11v3h-3M5 14H2v-3M6 6h4v4H6z",
+  history: "M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13M8 4.5V8l2.5 1.5",
   tokens: "M5 8a3 3 0 100 6 3 3 0 000-6M7.2 8.8L14 2M11.5 4.5l2 2",
   plus: "M8 3v10M3 8h10",
   more: "M3 8h.5M7.75 8h.5M12.5 8h.5",

@@ -11,6 +11,8 @@ import { visible } from "../model/format.ts";
 import { isClusterScoped, kindAt, KINDS } from "../model/kinds.ts";
 import { ApplyPage } from "../pages/ApplyPage.tsx";
 import { CustomPage } from "../pages/CustomPage.tsx";
+import { HistoryPage } from "../pages/history/HistoryPage.tsx";
+import { RecordPage } from "../pages/history/RecordPage.tsx";
 import { NodeImages } from "../pages/images/NodeImages.tsx";
 import { ListPage } from "../pages/lists/ListPage.tsx";
 import { LISTS } from "../pages/lists/lists.tsx";
@@ -32,6 +34,8 @@ function Page({ path: [first, ...rest] }: { path: string[] }) {
   if (first === "run") return <RunPage />;
   if (first === "apply") return <ApplyPage />;
   if (first === "custom") return <CustomPage path={rest} />;
+  if (first === "history")
+    return rest[0] && rest[1] ? <RecordPage namespace={rest[0]} name={rest[1]} /> : <HistoryPage />;
   if (first === "tokens") return <TokensPage />;
   if (first === "namespaces" && !can?.("list", "namespaces")) return <TenantNamespace name={rest[0]} />;
   const list = LISTS.find((entry) => entry.path === first);
@@ -125,6 +129,7 @@ function Navigation({ first }: { first: string }) {
       <nav aria-label="Main">
         {entry("", "overview", "Overview")}
         {lists.map(({ path, title }) => entry(path, path, title))}
+        {lists.some(({ path }) => path === "sandboxes") && entry("history", "history", "History")}
         {hasTokens && entry("tokens", "tokens", "Tokens")}
         {entry("custom", "custom", "Custom resources")}
       </nav>

@@ -51,6 +51,15 @@ pub fn usage(groups: &[Cgroup]) -> Option<Usage> {
     Some(Usage::new(groups.iter().find_map(cpu_time)?, groups.iter().find_map(working_set)?))
 }
 
+/// Reads the highest memory usage, with the page cache. Cgroup v2 has it since Linux 5.19.
+#[must_use]
+pub fn peak_memory_bytes(groups: &[Cgroup]) -> Option<u64> {
+    groups.iter().find_map(|group| {
+        let file = if group.is_unified() { "memory.peak" } else { "memory.max_usage_in_bytes" };
+        read_number(group, file)
+    })
+}
+
 /// Reads the anonymous memory. Returns `None` unless a cgroup accounts for it.
 #[must_use]
 pub fn anonymous_bytes(groups: &[Cgroup]) -> Option<u64> {

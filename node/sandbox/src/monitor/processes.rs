@@ -224,6 +224,7 @@ impl Processes {
                 process.abandon(programs);
             }
             process.advance(buffer, programs, has_sandbox_exited);
+            process.log_exec(&self.dir);
             if !process.is_starting() {
                 process.clients.send(&process.record, &mut process.stdio);
                 process.clients.remove_finished();

@@ -95,6 +95,9 @@ impl Engine {
     }
 
     pub(super) fn perform(&mut self, uid: &Uid, effect: Effect) {
+        if matches!(effect, Effect::Remove) {
+            self.save_final_record(uid);
+        }
         let Some(pod) = self.pods.get_mut(uid) else { return };
         match effect {
             Effect::Halt => self.sandbox_tasks.halt(pod),
@@ -113,6 +116,7 @@ impl Engine {
     /// Completes a pod whose containers have all exited. Its logs and files stay until it is
     /// deleted.
     pub(super) fn finish(&mut self, uid: &Uid) {
+        self.save_ended_record(uid);
         let Some(pod) = self.pods.get_mut(uid) else { return };
         pod.set_phase(Phase::Ended);
         pod.status_changed = true;

@@ -71,6 +71,10 @@ pub(crate) struct Pod {
     pub(crate) files_reset_at_us: u64,
     /// The status has changed since it was last reported.
     pub(crate) status_changed: bool,
+    /// The last version of an object that was deleted before the pod's removal from this node.
+    pub(crate) deleted_object: Option<Arc<v1::Pod>>,
+    /// Whether the saving of the final record has begun.
+    pub(crate) is_recorded: bool,
     /// Serializes the provider's operations on this pod.
     pub(crate) serial: Arc<Mutex<()>>,
 }
@@ -98,6 +102,8 @@ impl Pod {
             hibernation: HibernationState::default(),
             files_reset_at_us: 0,
             status_changed: false,
+            deleted_object: None,
+            is_recorded: false,
             serial: Arc::default(),
         }
     }

@@ -1,6 +1,6 @@
 //! Serves a request of the `Commands` service with the processes of a guest.
 
-mod convert;
+pub(crate) mod convert;
 
 use boss_base::bugs::{self, Bug};
 use boss_client::tunnel::{Incoming, Socket, frame_message};

@@ -219,7 +219,7 @@ fn batches(records: Vec<Record>) -> Vec<Vec<Record>> {
     batches
 }
 
-fn to_proto(record: Record, id: &SandboxId) -> v1::LogRecord {
+pub(crate) fn to_proto(record: Record, id: &SandboxId) -> v1::LogRecord {
     v1::LogRecord {
         time: timestamp(record.header.time_us),
         stream: record.header.stream.as_str().to_owned(),

@@ -20,13 +20,13 @@ import type { TabProps } from "./InContainer.tsx";
 
 const SIGKILL = 9;
 
-function lineOf(command: Command): string {
+export function lineOf(command: Command): string {
   const args = command.spec?.args ?? [];
   if (isTerminal(command)) return "(terminal)";
   return visible(args.length === 3 && args[0] === "sh" && args[1] === "-c" ? (args[2] ?? "") : joinWords(args));
 }
 
-function health({ state = "", exitCode }: Command): Health {
+export function health({ state = "", exitCode }: Command): Health {
   if (state === "RUNNING") return { tone: "busy", label: "Running" };
   if (state === "EXITED") return { tone: exitCode ? "bad" : "ok", label: `Exited (${exitCode ?? 0})` };
   return { tone: "bad", label: state.charAt(0) + state.slice(1).toLowerCase().replaceAll("_", " ") };

@@ -1,6 +1,6 @@
 //! One process of the table, from its start to its exit record.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use boss_proto::{
     commands::{INPUT_CLOSED, INPUT_FULL, MAIN_PROCESS_ID, SANDBOX_ERROR},
@@ -15,7 +15,7 @@ use super::{clients::Clients, stdio::Stdio};
 use crate::{
     attach::AttachFrame,
     commands::{
-        Control, Refusal,
+        Control, Refusal, execs,
         record::{self, CommandOutcome, Record},
     },
     files::{Exit, ExitKind, Plan},
@@ -51,6 +51,7 @@ pub(in crate::monitor) struct Process {
     starting_until: Option<Duration>,
     pub(super) timeout_at: Option<Duration>,
     is_restored: bool,
+    is_logged: bool,
     timed_out: bool,
     is_kill_requested: bool,
     /// The outcome and the deadline for the final output, until the record is finished.
@@ -239,6 +240,16 @@ impl Process {
         let deadlines =
             [self.timeout_at, self.starting_until, final_output, self.clients.next_deadline()];
         deadlines.into_iter().flatten().min()
+    }
+
+    /// Adds a finished exec to the log in the directory of commands, once.
+    pub(super) fn log_exec(&mut self, dir: &Path) {
+        let is_exec = !(self.is_main() || self.is_command() || self.is_internal);
+        if !is_exec || self.record.end.is_none() || std::mem::replace(&mut self.is_logged, true) {
+            return;
+        }
+        // On a full disk, the sandbox's record lacks this exec.
+        let _ = execs::append(dir, &self.record);
     }
 
     /// Finishes the record of a process that has exited, without waiting for more output.

@@ -38,7 +38,7 @@ pub(super) fn size(size: v1::TerminalSize) -> TerminalSize {
     }
 }
 
-pub(super) fn command(record: Record) -> v1::Command {
+pub(crate) fn command(record: Record) -> v1::Command {
     let running = v1::Command { state: State::Running.into(), ..v1::Command::default() };
     v1::Command {
         id: record.id,
