@@ -31,8 +31,11 @@ async fn start(spec: Spec) -> Cluster {
 
 async fn events_at(cluster: &Cluster, id: u64) -> Result<Vec<LifecycleEvent>, String> {
     let client = cluster.client_at(id).await;
-    let mut request =
-        ListLifecycleEventsRequest { namespace: "default".to_owned(), ..Default::default() };
+    let mut request = ListLifecycleEventsRequest {
+        namespace: "default".to_owned(),
+        limit: 500,
+        ..Default::default()
+    };
     let mut events = Vec::new();
     loop {
         let page = client.lifecycle_events(request.clone()).await;

@@ -93,7 +93,7 @@ impl Cluster {
             log: boss_server::config::LogLimits::default(),
             store: boss_raft::config::Store::default(),
             disk_reserve_bytes: boss_raft::config::DISK_RESERVE_BYTES,
-            dispatcher: None,
+            lifecycle: Default::default(),
             terminated_pods_max: 0,
             usage_interval: boss_server::config::USAGE_INTERVAL,
             members: all.iter().enumerate().map(member).collect(),
