@@ -3,6 +3,7 @@
 
 mod classes;
 mod links;
+mod long;
 mod machines;
 mod page;
 mod readme;
@@ -90,11 +91,19 @@ fn remove_cgroups(run: &RunDir, cluster_directory: &str) {
 
 /// Runs the commands of a page and returns the output of each.
 async fn run_page(name: &str, machines: &Machines) -> Result<Vec<String>, String> {
+    run_steps(name, &page::steps(&read_page(name)), machines).await
+}
+
+async fn run_steps(
+    name: &str,
+    steps: &[page::Step],
+    machines: &Machines,
+) -> Result<Vec<String>, String> {
     let mut outputs = Vec::new();
-    for step in page::steps(&read_page(name)) {
+    for step in steps {
         let location = format!("docs/{name}.md:{}: {}# {}", step.line, step.machine, step.command);
         let started = tokio::time::Instant::now();
-        let (exit, printed) = machines.run(&step).await;
+        let (exit, printed) = machines.run(step).await;
         let elapsed = started.elapsed().as_secs_f32();
         // A closed stderr is no reason to fail the test.
         let _ = writeln!(std::io::stderr(), "{location}\n{printed}({elapsed:.1} s)");
@@ -126,6 +135,7 @@ macro_rules! pages {
             });
             let with_commands: BTreeSet<String> = names
                 .filter(|name| !CONTRIBUTOR_PAGES.contains(&name.as_str()))
+                .filter(|name| !long::PAGES.contains(&name.as_str()))
                 .filter(|name| !page::steps(&read_page(name)).is_empty())
                 .collect();
             let tested: BTreeSet<String> = [$($($page),+),+].map(str::to_owned).into();
@@ -151,7 +161,7 @@ pages! {
         & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases"
         & "workloads/custom-resources",
     sandboxes_are_claimed_from_a_pool: "sandboxes/warm-pools",
-    policies_and_quotas_are_enforced: "operate/policies" & "operate/usage" & "operate/disk-space",
+    policies_and_quotas_are_enforced: "operate/policies" & "operate/usage" & "operate/disk-space" & "sandboxes/history",
     sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",
     secrets_are_stored_and_resealed: "operate/secrets",
     pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",

@@ -47,6 +47,7 @@ exit $code
 pub(crate) struct Machines {
     dir: PathBuf,
     run: PathBuf,
+    pub(crate) command_timeout: Duration,
     // These keep the machines' namespaces alive.
     _network: Network,
     _namespace_holders: Vec<Process>,
@@ -75,6 +76,7 @@ impl Machines {
         let mut machines = Self {
             dir,
             run: run.path().to_owned(),
+            command_timeout: COMMAND_TIMEOUT,
             _network: network,
             _namespace_holders: Vec::new(),
         };
@@ -148,7 +150,7 @@ impl Machines {
             .stdout(output.try_clone().expect("a descriptor is free"))
             .stderr(output);
         let process = Process::spawn(&mut command).expect("a shell starts");
-        let exit = process.wait(COMMAND_TIMEOUT).await.unwrap_or(Exit::Code(-1));
+        let exit = process.wait(self.command_timeout).await.unwrap_or(Exit::Code(-1));
         (exit, fs::read_to_string(machine.join("output")).unwrap_or_default())
     }
 }

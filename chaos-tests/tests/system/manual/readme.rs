@@ -40,7 +40,8 @@ const START: [&str; 5] = [
     "until [ $(bossctl get sandboxclasses | grep -cE '^(microvm|wasm) .* 1/1 ') = 2 ]; do sleep 0.5; done",
 ];
 
-async fn shell(machines: &Machines, command: &str) -> Result<(), String> {
+/// Runs a command on the workstation, which must succeed.
+pub(super) async fn shell(machines: &Machines, command: &str) -> Result<(), String> {
     let step = Step {
         line: 0,
         machine: WORKSTATION.to_owned(),
