@@ -12,8 +12,11 @@ use tokio::{
 use super::{StreamContext, hibernation::while_awake, router::unknown_path};
 use crate::agent::{reverse_ports::Lease, sandbox_index::SandboxIndex};
 
-/// The interval at which a failed listener is retried, and connections are announced again.
+/// The interval at which a failed listener is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Waiting connections are announced again after this many intervals. Each repetition costs a slow
+/// client another call.
+const REPEAT_TICKS: u32 = 5;
 /// How long the port's previous forward gets to end. Its client may have just closed it.
 const HANDOVER_DELAY: Duration = Duration::from_millis(250);
 
@@ -74,6 +77,7 @@ async fn announce(
     let mut reported = None;
     let mut announced = 0;
     let mut announced_before_tick = 0;
+    let mut ticks = 0;
     loop {
         let is_tick = tokio::select! {
             _ = retries.tick() => true,
@@ -81,7 +85,10 @@ async fn announce(
         };
         let mut overdue = 0;
         if is_tick {
-            overdue = std::mem::replace(&mut announced_before_tick, announced);
+            ticks = (ticks + 1) % REPEAT_TICKS;
+            if ticks == 0 {
+                overdue = std::mem::replace(&mut announced_before_tick, announced);
+            }
             let problem = port.listen(index).await.err().unwrap_or_default();
             if reported.replace(problem.clone()).as_ref() != Some(&problem) {
                 let event = ReverseForwardEvent { problem, ..Default::default() };
