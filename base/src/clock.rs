@@ -44,12 +44,22 @@ impl Clock for SystemClock {
     }
 
     fn boottime(&self) -> Duration {
-        read(ClockId::Boottime)
+        #[cfg(target_os = "linux")]
+        let clock = ClockId::Boottime;
+        // On macOS, this clock continues during sleep.
+        #[cfg(not(target_os = "linux"))]
+        let clock = ClockId::Monotonic;
+        read(clock)
     }
 
     fn random_u64(&self) -> u64 {
         rand::random()
     }
+}
+
+/// The CPU time that the calling thread has used.
+pub(crate) fn thread_cpu_time() -> Duration {
+    read(ClockId::ThreadCPUTime)
 }
 
 /// Reads a clock. A negative time, which only a broken wall clock can report, becomes zero.

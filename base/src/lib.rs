@@ -7,6 +7,7 @@
     reason = "fuzzers are built with cfg(fuzzing), which Cargo does not know"
 )]
 
+pub mod apparmor;
 pub mod archive;
 pub mod backoff;
 pub mod bugs;
@@ -24,6 +25,7 @@ pub mod net;
 pub mod open_files;
 pub mod pki;
 pub mod proc_stat;
+#[cfg(target_os = "linux")]
 pub mod process_tree;
 pub mod public_key;
 pub mod retry;
@@ -31,6 +33,9 @@ pub mod sealing;
 pub mod shares;
 pub mod signals;
 pub mod skip;
+pub mod stage_cpu;
+mod static_glibc;
+#[cfg(target_os = "linux")]
 pub mod swap;
 pub mod tasks;
 pub mod telemetry;

@@ -7,17 +7,23 @@ use std::{
     process::ExitStatus,
 };
 
+#[cfg(target_os = "linux")]
 pub mod background;
 mod binaries;
 mod health;
+#[cfg(target_os = "linux")]
 mod local;
+#[cfg(target_os = "linux")]
 mod process;
+#[cfg(target_os = "linux")]
 mod records;
 pub mod shell_image;
 
 pub use binaries::Binaries;
 pub use health::{Health, ready};
+#[cfg(target_os = "linux")]
 pub use local::{Local, Member, Role, Stopped, mark_initialized, members, stop, was_stopped};
+#[cfg(target_os = "linux")]
 pub use records::Lock;
 
 use crate::{context, provision};

@@ -297,6 +297,9 @@ impl From<context::Error> for Failure {
     fn from(error: context::Error) -> Self {
         use context::Error;
         let (exit, hint) = match &error {
+            Error::NoContext { .. } if cfg!(not(target_os = "linux")) => {
+                (Exit::BadInput, Some(CONNECT_HINT.to_owned()))
+            }
             Error::NoContext { .. } => (
                 Exit::BadInput,
                 Some(format!(

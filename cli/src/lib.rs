@@ -6,6 +6,10 @@
     unexpected_cfgs,
     reason = "fuzzers are built with cfg(fuzzing), which Cargo does not know"
 )]
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "some shared code serves only the commands that need Linux")
+)]
 
 pub mod args;
 pub mod bench;

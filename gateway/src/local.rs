@@ -1,6 +1,9 @@
 //! The listeners of `bossctl serve` and `bossctl ui`: HTTP without TLS, only for the user who
 //! started them.
 
+#[cfg(any(test, not(target_os = "linux")))]
+mod lsof;
+#[cfg(target_os = "linux")]
 mod peer;
 mod ports;
 mod tls;
@@ -64,8 +67,11 @@ pub fn serve_tcp(listener: TcpListener, api: Apis, tasks: &Tasks) {
         Box::pin(async move {
             let (stream, remote) = listener.accept().await?;
             let _ = stream.set_nodelay(true);
+            #[cfg(target_os = "linux")]
             let uid = peer::uid_of(remote, stream.local_addr()?);
-            let peer = if uid == Some(peer::own_uid()) { Peer::OwnerByTcp } else { Peer::Other };
+            #[cfg(not(target_os = "linux"))]
+            let uid = lsof::uid_of(remote, stream.local_addr()?).await;
+            let peer = if uid == Some(own_uid()) { Peer::OwnerByTcp } else { Peer::Other };
             Ok((Box::new(stream) as Box<dyn Socket>, peer))
         })
     });
@@ -78,7 +84,7 @@ pub fn serve_unix(listener: UnixListener, api: Apis, tasks: &Tasks) {
         let listener = Arc::clone(&listener);
         Box::pin(async move {
             let (stream, _) = listener.accept().await?;
-            let is_owner = stream.peer_cred()?.uid() == peer::own_uid();
+            let is_owner = stream.peer_cred()?.uid() == own_uid();
             let peer = if is_owner { Peer::OwnerBySocket } else { Peer::Other };
             Ok((Box::new(stream) as Box<dyn Socket>, peer))
         })
@@ -104,6 +110,10 @@ pub fn serve_sandboxes(
         ..Limits::default()
     };
     Proxy::new(Arc::new(ports), limits, tasks).listen_with_optional_tls(port);
+}
+
+fn own_uid() -> u32 {
+    rustix::process::geteuid().as_raw()
 }
 
 type Accepted = BoxFuture<'static, io::Result<(Box<dyn Socket>, Peer)>>;

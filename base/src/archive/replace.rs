@@ -10,8 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{Mode, OFlags, open};
+#[cfg(target_os = "linux")]
 use rustix::{
-    fs::{FallocateFlags, Mode, OFlags, fallocate, open},
+    fs::{FallocateFlags, fallocate},
     io::Errno,
 };
 use tar::Entry;
@@ -104,13 +106,15 @@ fn copy_into(target: &Path, source: &Path) -> io::Result<()> {
     write_into(target, &source, source.metadata()?.len()).map(drop)
 }
 
-/// Overwrites the file in place. It keeps its owner and mode, and also its content if there is no
-/// space for `size` bytes.
+/// Overwrites the file in place. It keeps its owner and mode, and on Linux also its content if
+/// there is no space for `size` bytes.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "nothing is preallocated"))]
 fn write_into(target: &Path, mut content: impl Read, size: u64) -> io::Result<u64> {
     // The target may have been replaced by a symbolic link or a FIFO since it was checked.
     let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file = File::from(open(target, flags, Mode::empty())?);
     // Other errors only mean that the file system cannot preallocate.
+    #[cfg(target_os = "linux")]
     if let Err(full @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) =
         fallocate(&file, FallocateFlags::KEEP_SIZE, 0, size)
     {

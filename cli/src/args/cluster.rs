@@ -10,8 +10,10 @@ use super::ReportFormat;
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
     /// Make this machine a permanent single-node cluster, or join it to a cluster; safe to run again
+    #[cfg(target_os = "linux")]
     Up(super::ClusterUp),
     /// Stop this machine's server and node, with its pods; the data stays
+    #[cfg(target_os = "linux")]
     Down(super::ClusterDown),
     /// Show the status of every server
     Status {

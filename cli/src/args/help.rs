@@ -29,7 +29,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Workloads", "rollout scale autoscale expose set"),
     (
         "Debugging",
-        "logs exec ssh command attach file cp port-forward url events top usage df why queue",
+        "logs exec ssh command attach file cp port-forward url events history top usage df why queue",
     ),
     ("Nodes and control plane", "node cordon uncordon drain taint profile bench verify"),
     ("Security", "auth token secret certs policy audit"),
@@ -90,6 +90,10 @@ fn command_with_help_layout() -> Command {
         render_groups(&root),
     );
     EXAMPLES.iter().fold(root.help_template(template), |root, (name, examples)| {
+        // Some commands exist only on Linux.
+        if root.find_subcommand(name).is_none() {
+            return root;
+        }
         root.mut_subcommand(name, |command| {
             // Each subcommand's help repeats the parent's examples for that subcommand.
             let command = command.mut_subcommands(|subcommand| {

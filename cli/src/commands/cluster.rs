@@ -6,6 +6,7 @@ mod hashes;
 mod join;
 pub(in crate::commands) mod join_tokens;
 mod status;
+#[cfg(target_os = "linux")]
 mod up;
 
 use std::path::Path;
@@ -27,7 +28,9 @@ const HTTP_DEFAULT: &str = "127.0.0.1:7402";
 
 pub(super) async fn run(args: args::Cluster, global: &Global) -> Result<Exit, Failure> {
     match args {
+        #[cfg(target_os = "linux")]
         args::Cluster::Up(args) => Box::pin(up::up(&args, global)).await,
+        #[cfg(target_os = "linux")]
         args::Cluster::Down(args) => Box::pin(up::down(&args)).await,
         args::Cluster::Status { output } => status::run(output, &Session::open(global)?).await,
         args::Cluster::Members { output } => members(output, &Session::open(global)?).await,

@@ -8,6 +8,7 @@ mod host;
 mod installation;
 mod readiness;
 mod routes;
+#[cfg(target_os = "linux")]
 mod swap;
 
 use serde::Serialize;
@@ -109,7 +110,9 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
         && Service::ALL
             .iter()
             .all(|service| machine::find_program(service.binary_name()).is_none());
-    if args.scope.map_or(!is_workstation, |scope| scope == DoctorScope::Machine) {
+    if cfg!(not(target_os = "linux")) {
+        report.machine = vec![Check("system").ok("a workstation: servers and nodes need Linux")];
+    } else if args.scope.map_or(!is_workstation, |scope| scope == DoctorScope::Machine) {
         report.machine = host::check(&machine);
         report.machine.extend(installation::check(&machine).await);
         report.machine.extend(Box::pin(readiness::check(&machine)).await);
@@ -127,6 +130,7 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
 }
 
 /// Prints the host problems that will keep pods from working on this machine, and advice on swap.
+#[cfg(target_os = "linux")]
 pub(super) async fn warn_about_problems(machine: &Machine) {
     let findings = [host::check(machine), Box::pin(readiness::check(machine)).await].concat();
     for finding in &findings {

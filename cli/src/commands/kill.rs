@@ -17,25 +17,6 @@ const KILL: u32 = 9;
 /// The time that a node gets to report that a killed program has exited.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The commonly used signals, with their Linux numbers.
-const SIGNALS: [(&str, u32); 15] = [
-    ("HUP", 1),
-    ("INT", 2),
-    ("QUIT", 3),
-    ("ABRT", 6),
-    ("KILL", KILL),
-    ("USR1", 10),
-    ("SEGV", 11),
-    ("USR2", 12),
-    ("PIPE", 13),
-    ("ALRM", 14),
-    ("TERM", 15),
-    ("CONT", 18),
-    ("STOP", 19),
-    ("TSTP", 20),
-    ("WINCH", 28),
-];
-
 pub(super) async fn run(args: &args::Kill, session: &Session) -> Result<Exit, Failure> {
     let signal = parse_signal(&args.signal)?;
     let send = async |pod: &str| {
@@ -72,13 +53,12 @@ fn running_containers(pod: &v1::Pod) -> Vec<v1::ContainerRunning> {
 pub(super) fn parse_signal(text: &str) -> Result<u32, Failure> {
     let name = text.to_ascii_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let by_name = SIGNALS.iter().find(|(known, _)| *known == name).map(|(_, number)| *number);
+    let by_name = boss_client::signal::number(name);
     let number = by_name.or_else(|| text.parse().ok().filter(|number| (1..=31).contains(number)));
     number.ok_or_else(|| {
-        let names: Vec<&str> = SIGNALS.iter().map(|(name, _)| *name).collect();
         let reason = format!("{text:?} is not a signal");
         Failure::bad_input("cannot use --signal", reason)
-            .with_hint(format!("a number from 1 to 31, or one of {}", names.join(", ")))
+            .with_hint("a number from 1 to 31, or a name such as HUP, INT, KILL or TERM")
     })
 }
 

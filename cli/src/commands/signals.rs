@@ -1,7 +1,7 @@
 //! Signal handling for commands that follow a remote program. A signal is forwarded to the program, or it ends the command within
 //! seconds, also while the command is blocked on the cluster or on its standard output.
 
-use std::{fs, sync::OnceLock, time::Duration};
+use std::{sync::OnceLock, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Sandbox, sandbox::Input};
@@ -115,17 +115,29 @@ impl Drop for Signals {
 }
 
 fn received(number: u32) -> Option<BoxStream<'static, u32>> {
-    let mut signal = signal(SignalKind::from_raw(i32::try_from(number).ok()?)).ok()?;
+    // These two have other numbers on macOS than in a sandbox.
+    let kind = match number {
+        SIGUSR1 => SignalKind::user_defined1(),
+        SIGUSR2 => SignalKind::user_defined2(),
+        _ => SignalKind::from_raw(i32::try_from(number).ok()?),
+    };
+    let mut signal = signal(kind).ok()?;
     let received = stream::poll_fn(move |context| signal.poll_recv(context));
     Some(received.map(move |()| number).boxed())
 }
 
 /// Whether the signal was ignored by the parent process, as `nohup` does.
+#[expect(
+    unsafe_code,
+    reason = "neither rustix nor nix reads a signal's action without changing it"
+)]
 fn is_ignored(number: u32) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (number - 1)) != 0)
+    // SAFETY: zeros are a valid action, and without a new one the call only writes the current one.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(number.cast_signed(), std::ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
 }
 
 async fn handle(

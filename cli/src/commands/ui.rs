@@ -71,8 +71,9 @@ async fn bind(requested: Option<SocketAddr>) -> io::Result<(TcpListener, SocketA
 
 /// Opens the browser in its own process group, so that Ctrl-C does not close it.
 async fn open_browser(url: String) {
+    let default = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let program =
-        env::var_os("BROWSER").filter(|value| !value.is_empty()).unwrap_or("xdg-open".into());
+        env::var_os("BROWSER").filter(|value| !value.is_empty()).unwrap_or(default.into());
     let mut command = Command::new(program);
     command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if !command.process_group(0).status().await.is_ok_and(|status| status.success()) {

@@ -8,6 +8,7 @@ mod mirror;
 mod plan;
 mod remote;
 mod task;
+#[cfg_attr(not(target_os = "linux"), path = "binds/no_watcher.rs")]
 mod watcher;
 
 use std::{

@@ -1,11 +1,14 @@
 //! Ping, version, system information and disk usage.
 
+use std::time::Duration;
+
 use axum::{Router, extract::State, response::Response, routing::get};
 use boss_proto::{
     quantity::{Bytes, MilliCpu},
     v1,
 };
 use serde_json::{Value, json};
+use tokio::{sync::OnceCell, time::timeout};
 
 use crate::{
     container::{Container, Status},
@@ -21,6 +24,8 @@ pub(crate) const DEFAULT_RUNTIME: &str = "runc";
 const API_VERSION_MIN: &str = "1.24";
 /// The Docker release that introduced [`API_VERSION`]. Clients derive features from it.
 const ENGINE_VERSION: &str = "25.0.0";
+/// How long `/version` waits for the cluster.
+const NODES_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes() -> Router<Engine> {
     Router::new()
@@ -30,8 +35,8 @@ pub(crate) fn routes() -> Router<Engine> {
         .route("/system/df", get(disk_usage))
 }
 
-async fn version() -> Response {
-    let architecture = match std::env::consts::ARCH {
+async fn version(State(engine): State<Engine>) -> Response {
+    let architecture = match architecture(&engine).await {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
@@ -63,7 +68,7 @@ async fn info(State(engine): State<Engine>) -> Result<Response> {
         "ServerVersion": ENGINE_VERSION,
         "OperatingSystem": "Boss",
         "OSType": "linux",
-        "Architecture": std::env::consts::ARCH,
+        "Architecture": architecture(&engine).await,
         "Containers": all.len(),
         "ContainersRunning": count(Status::Running) + count(Status::Restarting),
         "ContainersPaused": count(Status::Paused),
@@ -85,6 +90,23 @@ async fn info(State(engine): State<Engine>) -> Result<Response> {
         "Runtimes": { DEFAULT_RUNTIME: { "path": "boss-node" } },
         "Swarm": { "LocalNodeState": "inactive" },
     })))
+}
+
+/// Returns the architecture that builds use by default, from which clients derive `--platform`. A
+/// caller who may not list nodes gets that of this machine, unless it is a Mac.
+async fn architecture(engine: &Engine) -> &'static str {
+    static FOUND: OnceCell<&str> = OnceCell::const_new();
+    let find = || async move {
+        let nodes = Box::pin(engine.client.api::<v1::Node>("").list()).await.map_err(drop)?.items;
+        let infos: Vec<_> = nodes.into_iter().filter_map(|node| node.status?.node_info).collect();
+        let mut names = ["x86_64", "aarch64"].into_iter();
+        names.find(|name| infos.iter().any(|info| info.architecture == *name)).ok_or(())
+    };
+    match timeout(NODES_TIMEOUT, FOUND.get_or_try_init(find)).await {
+        Ok(Ok(name)) => name,
+        _ if cfg!(target_os = "linux") => std::env::consts::ARCH,
+        _ => "x86_64",
+    }
 }
 
 /// Returns the kernel release of a node. A caller who may not list nodes gets that of this machine.

@@ -1,4 +1,4 @@
-//! Finds the user that owns the other end of a local TCP connection.
+//! Finds the user that owns the other end of a local TCP connection, on Linux.
 
 use std::{
     fs::File,
@@ -24,10 +24,6 @@ const TYPE_OFFSET: usize = 4;
 const STATE_OFFSET: usize = 17;
 const UID_OFFSET: usize = 80;
 const INODE_OFFSET: usize = 84;
-
-pub(super) fn own_uid() -> u32 {
-    rustix::process::geteuid().as_raw()
-}
 
 /// Returns the owner of the socket at `remote` that is connected to `local`.
 pub(super) fn uid_of(remote: SocketAddr, local: SocketAddr) -> Option<u32> {
@@ -111,6 +107,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::local::own_uid;
 
     #[test]
     fn a_connection_has_an_owner_until_the_client_closes_it() {

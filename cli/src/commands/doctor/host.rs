@@ -1,5 +1,5 @@
-//! Checks the host requirements of Boss: kernel, cgroups, nft, MTU, SELinux, clock and disk. Each
-//! check is a pure function of the values read here.
+//! Checks the host requirements of Boss: kernel, cgroups, nft, MTU, AppArmor, SELinux, clock and
+//! disk. Each check is a pure function of the values read here.
 
 use std::{
     fs,
@@ -28,6 +28,7 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 const FREE_BYTES_LOW: u64 = 2 * GIBIBYTE;
 const FREE_INODES_MIN: u64 = 10_000;
 const OVERLAYFS_MAGIC: u32 = 0x794c_7630;
+const ST_NOEXEC: i128 = 8;
 
 pub(super) fn check(machine: &Machine) -> Vec<Finding> {
     // On a machine that is not set up, check the requirements of both services.
@@ -41,8 +42,13 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
             &read("/proc/self/mounts"),
             &read("/sys/fs/cgroup/cgroup.controllers"),
         ));
+        #[cfg(target_os = "linux")]
         findings.push(super::swap::check());
         findings.push(check_nft());
+        findings.extend(boss_base::apparmor::is_loaded().ok().map(|is_loaded| {
+            let has_parser = run("apparmor_parser", &["--version"]).is_ok();
+            check_apparmor(is_loaded, has_parser && !machine.services().contains(&Service::Node))
+        }));
         let configured_mtu =
             machine.setting(Service::Node, "network.mtu").and_then(|value| value.as_integer());
         findings.push(check_mtu(uplink(), configured_mtu));
@@ -188,6 +194,18 @@ fn check_mtu(uplink: Option<(String, i64)>, configured: Option<i64>) -> Finding 
     }
 }
 
+/// `awaits_agent` is whether the machine can load the profile, but is not a node yet.
+fn check_apparmor(is_loaded: bool, awaits_agent: bool) -> Finding {
+    let check = Check("apparmor");
+    if is_loaded || awaits_agent {
+        return check.ok(format!("containers get the profile {}", boss_base::apparmor::PROFILE));
+    }
+    check.warning(
+        "containers have no AppArmor profile, so the host's profiles apply to their programs",
+        "install the package apparmor, and restart the agent",
+    )
+}
+
 /// Returns `None` on a host without SELinux.
 fn check_selinux(enforce: &str) -> Option<Finding> {
     let check = Check("selinux");
@@ -223,6 +241,7 @@ fn check_disk(service: Service, directory: &Path) -> Finding {
         bytes: count(i128::from(stats.f_bavail) * i128::from(stats.f_bsize)),
         inodes: (stats.f_files > 0).then(|| count(i128::from(stats.f_ffree))),
         is_overlay: i128::from(stats.f_type) == i128::from(OVERLAYFS_MAGIC),
+        is_noexec: i128::from(stats.f_flags) & ST_NOEXEC != 0,
     };
     evaluate_disk(service, directory, &space)
 }
@@ -233,6 +252,7 @@ struct Space {
     /// `None` if the file system does not count inodes.
     inodes: Option<u64>,
     is_overlay: bool,
+    is_noexec: bool,
 }
 
 fn evaluate_disk(service: Service, directory: &Path, space: &Space) -> Finding {
@@ -253,6 +273,10 @@ fn evaluate_disk(service: Service, directory: &Path, space: &Space) -> Finding {
             check.error(format!("only {inodes} inodes free for {directory}"), fix)
         }
         _ if space.bytes < FREE_BYTES_LOW => check.warning(format!("only {free}"), fix),
+        _ if space.is_noexec && service == Service::Node => check.warning(
+            format!("{directory} is mounted noexec, so programs on volumes cannot run"),
+            format!("bind-mount {directory} onto itself, and remount it with exec"),
+        ),
         _ => check.ok(free),
     }
 }
@@ -309,9 +333,22 @@ mod tests {
     }
 
     #[test]
+    fn noexec_is_a_warning_only_on_a_node() {
+        let space =
+            Space { bytes: FREE_BYTES_LOW, inodes: None, is_overlay: false, is_noexec: true };
+        let status = |service| evaluate_disk(service, Path::new("/d"), &space).status;
+        assert_eq!([Service::Server, Service::Node].map(status), [Status::Ok, Status::Warning]);
+    }
+
+    #[test]
     fn a_disk_needs_free_space_and_inodes_and_a_node_rejects_overlayfs() {
         let status = |service, bytes, inodes, is_overlay| {
-            evaluate_disk(service, Path::new("/d"), &Space { bytes, inodes, is_overlay }).status
+            evaluate_disk(
+                service,
+                Path::new("/d"),
+                &Space { bytes, inodes, is_overlay, is_noexec: false },
+            )
+            .status
         };
         assert_eq!(status(Service::Server, FREE_BYTES_LOW, None, true), Status::Ok);
         assert_eq!(status(Service::Node, FREE_BYTES_LOW, None, true), Status::Error);

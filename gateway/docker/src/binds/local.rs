@@ -24,6 +24,11 @@ use super::{
 /// The prefix of the files that are being downloaded.
 pub(super) const TEMPORARY_PREFIX: &str = ".boss-download-";
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// Opens a directory to look up names in it. Only Linux needs no read permission for that.
+#[cfg(target_os = "linux")]
+const SEARCH: OFlags = DIRECTORY.union(OFlags::PATH);
+#[cfg(not(target_os = "linux"))]
+const SEARCH: OFlags = DIRECTORY;
 
 /// A mounted directory, or the directory of a mounted file.
 pub(super) struct Local {
@@ -121,7 +126,7 @@ impl Local {
                 Entry::Directory => {
                     let (dir, name) = self.parent(&path, false)?;
                     let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
-                    header.set_mode(stat.map_or(0o755, |stat| stat.st_mode & 0o777 | 0o700));
+                    header.set_mode(stat.map_or(0o755, |stat| version(&stat).mode | 0o700));
                     header.set_mtime(stat.map_or(0, |stat| stat.st_mtime.max(0).unsigned_abs()));
                     header.set_entry_type(tar::EntryType::Directory);
                     archive.append_data(&mut header, &path, io::empty())?;
@@ -157,7 +162,7 @@ impl Local {
     pub(super) fn make_dir(&self, path: &str, mode: u32) -> io::Result<()> {
         let dir =
             fs::openat(descend(self.open_root()?, path, true)?, ".", DIRECTORY, Mode::empty())?;
-        Ok(fs::fchmod(dir, Mode::from_raw_mode(mode & 0o777 | 0o700))?)
+        File::from(dir).set_permissions(Permissions::from_mode(mode & 0o777 | 0o700))
     }
 
     /// Creates the file that is to replace `path`. `unique` is a random number.
@@ -218,9 +223,7 @@ impl Local {
 
     /// Another container may have replaced a directory above the root with a link.
     fn open_root(&self) -> io::Result<OwnedFd> {
-        let open = |dir: BorrowedFd<'_>, name: &Path| {
-            fs::openat(dir, name, DIRECTORY | OFlags::PATH, Mode::empty())
-        };
+        let open = |dir: BorrowedFd<'_>, name: &Path| fs::openat(dir, name, SEARCH, Mode::empty());
         let top = open(CWD, Path::new("/"))?;
         let mut names = self.root.iter().skip(1).map(Path::new);
         names.try_fold(top, |dir, name| open(dir.as_fd(), name)).map_err(|error| {
@@ -281,7 +284,7 @@ fn descend(mut dir: OwnedFd, path: &str, create: bool) -> io::Result<OwnedFd> {
             // If this fails, so does the next call.
             let _ = fs::mkdirat(&dir, name, Mode::from_raw_mode(0o777));
         }
-        dir = fs::openat(&dir, name, DIRECTORY | OFlags::PATH, Mode::empty())?;
+        dir = fs::openat(&dir, name, SEARCH, Mode::empty())?;
     }
     Ok(dir)
 }
@@ -303,13 +306,14 @@ fn entry_at(dir: &OwnedFd, name: &str) -> io::Result<Option<Entry>> {
     })
 }
 
+#[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
 fn version(stat: &Stat) -> Version {
     let nanos = |nanos| u32::try_from(nanos).unwrap_or(0);
     let changed = stat.st_ctime.saturating_mul(1_000_000_000);
     Version {
         size: stat.st_size.unsigned_abs(),
         modified: (stat.st_mtime, nanos(stat.st_mtime_nsec)),
-        mode: stat.st_mode & 0o777,
+        mode: u32::from(stat.st_mode & 0o777),
         inode: Some((stat.st_ino, changed.saturating_add(nanos(stat.st_ctime_nsec).into()))),
     }
 }
@@ -317,6 +321,7 @@ fn version(stat: &Stat) -> Version {
 fn is_absent(error: &io::Error) -> bool {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
     matches!(error.kind(), NotFound | NotADirectory | PermissionDenied)
+        || Errno::from_io_error(error) == Some(Errno::LOOP)
 }
 
 #[cfg(test)]

@@ -169,6 +169,10 @@ async fn write_output(
 /// docker-py reads the headers through a buffer and the stream from the bare socket, so it loses
 /// any output that arrives before it has read the headers.
 async fn wait_until_read(socket: &UnixStream) {
+    if cfg!(target_os = "macos") {
+        // Its sockets do not report what the peer has read.
+        return sleep(Duration::from_millis(20)).await;
+    }
     while has_unread_output(socket) {
         sleep(Duration::from_millis(1)).await;
     }

@@ -8,7 +8,6 @@ use axum::{
 };
 use boss_client::sandbox::{Error as SandboxError, NotStarted, StartOptions, StopOptions};
 use http::StatusCode;
-use nix::sys::signal::Signal;
 
 use super::{config, remove, session::Session, to_completion};
 use crate::{
@@ -178,8 +177,7 @@ pub(super) fn parse_signal(text: &str) -> Result<u32> {
         "" => Some(base),
         offset => base.checked_add_signed(offset.parse().ok()?),
     };
-    let named = format!("SIG{name}").parse::<Signal>().ok().map(|signal| signal as u32);
-    named
+    boss_client::signal::number(name)
         .or_else(|| real_time("RTMIN", SIGRTMIN))
         .or_else(|| real_time("RTMAX", SIGRTMAX))
         .or_else(|| text.parse().ok())

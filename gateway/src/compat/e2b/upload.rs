@@ -7,7 +7,6 @@ use boss_client::sandbox::{Error, FileWriter, Files};
 use boss_proto::v1::FileInfo;
 use futures_util::TryStreamExt;
 use http::StatusCode;
-use rustix::fs::OFlags;
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt},
@@ -126,15 +125,7 @@ impl Spool {
             None => {
                 // /tmp is often in memory.
                 let directory = env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
-                let flags = OFlags::TMPFILE.bits() as i32;
-                let mut options = File::options();
-                options
-                    .read(true)
-                    .write(true)
-                    .mode(0o600)
-                    .custom_flags(flags)
-                    .open(directory)
-                    .await?
+                File::from_std(tempfile::tempfile_in(directory)?)
             }
         };
         // A local cluster needs room for the file itself on the same disk.
