@@ -26,9 +26,9 @@ BENCH_PROFILE ?= release
 ROUNDS ?= 5
 
 RELEASE := $(CARGO_TARGET_DIR)/release
-# `make run` uses unoptimized binaries, which build in less than half the time.
 DEBUG := $(CARGO_TARGET_DIR)/debug
-BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
+QUICK := $(CARGO_TARGET_DIR)/quick
+BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(QUICK)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
@@ -82,7 +82,11 @@ TOOLS := $(PROGRAMS) --package boss-chaos-tests --package boss-bench
 build: build-deps
 	$(CARGO) build --locked --release $(PROGRAMS)
 
-# Builds without optimization, which is quick. With --workspace, dependencies get the same features as in `make test`, so they are built once for both.
+# Build the binaries of `make run`, in the shortest time.
+quick: build-deps
+	$(CARGO) build --locked --profile quick --no-default-features $(PROGRAMS)
+
+# Build the binaries for tests. With --workspace, dependencies get the same features as in `make test`, so they are built once for both.
 programs: build-deps
 	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin boss-guest --bin bossctl
 
@@ -92,7 +96,7 @@ WASM := --locked --manifest-path node/wasm/Cargo.toml --target-dir $(CARGO_TARGE
 # Build boss-wasm, which nodes need for the class wasm, and put it beside boss-node.
 wasm: build-deps
 	$(CARGO) build --release $(WASM)
-	for dir in debug release production; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
+	for dir in quick debug release production; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
 
 # boss-wasm is included if `make wasm` has built it.
 install: build
@@ -103,15 +107,19 @@ install: build
 dist-deps:
 	@packaging/dist --check
 
-# Build the archive, packages and OCI images in DIST; FROM=DIR packages prebuilt binaries.
+# Build the archive, packages and OCI images in DIST; FROM=DIR packages prebuilt binaries, and MACOS=1 adds
+# bossctl for macOS.
 dist: dist-deps $(if $(FROM),,production)
+	$(if $(MACOS),packaging/cross-build aarch64-apple-darwin --release)
 	packaging/dist $(or $(FROM),$(CARGO_TARGET_DIR)/production) $(DIST)
+dist: export MACOS_BOSSCTL = $(if $(MACOS),$(CARGO_TARGET_DIR)/cross/aarch64-apple-darwin/release/bossctl)
 
 # Build the binaries and the benchmark and chaos tools.
 tools: build-deps
 	$(CARGO) build --locked --release $(TOOLS)
 
-# Build into the directory `production`, with link-time optimization, and profile-guided optimization for the server.
+# Build into `production` and `production/static`, with link-time optimization, and profile-guided optimization for the server.
+production: export RUSTC_WRAPPER := $(CURDIR)/packaging/static-rustc
 production: build-deps wasm
 	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin boss-guest --bin bossctl
 	packaging/pgo/build-server
@@ -121,8 +129,8 @@ production: build-deps wasm
 	done
 
 # Start 3 servers and a node here, run the example pod, stay up until Ctrl-C.
-run: programs
-	$(DEBUG)/bossctl dev up --dir $(BOSS_DEV_DIR) --servers 3 --nodes 1 --example $(EXAMPLE)
+run: quick
+	$(QUICK)/bossctl dev up --dir $(BOSS_DEV_DIR) --servers 3 --nodes 1 --example $(EXAMPLE)
 
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
@@ -152,6 +160,9 @@ test-long: deps upgrade
 	./.ci/kubernetes
 	./.ci/kubernetes-programs
 	./.ci/harnesses
+	$(MAKE) programs
+	./.ci/desktop $(DEBUG)/bossctl
+	./.ci/frameworks
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-node) and test(/(^|::)long::/)'
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'not package(boss-node) and test(/(^|::)long::/)'
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
@@ -174,6 +185,8 @@ test-emulated-host: deps build
 	$(CARGO) build --locked --workspace --bins
 	chaos-tests/emulated-host/run chaos-tests/memory/pressure.py $(RELEASE) $(CARGO_TARGET_DIR)/tools/criu/criu
 	chaos-tests/emulated-host/run --fast-cpu chaos-tests/emulated-host/overlay-defaults $(DEBUG)
+	cd $(CARGO_TARGET_DIR)/tools && { test -d apparmor || { apt-get download apparmor && dpkg -x apparmor_*.deb apparmor; }; }
+	chaos-tests/emulated-host/run --fast-cpu chaos-tests/emulated-host/apparmor $(DEBUG) $(CARGO_TARGET_DIR)/tools
 	chaos-tests/emulated-host/run --fast-cpu $(DEBUG)/boss-chaos explore --minutes 0 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
 
 # Test every way to install Boss, outside the checkout; needs root.
@@ -201,10 +214,18 @@ endif
 test-cargo: build-deps
 	packaging/test/cargo
 
-# Type-check the source for aarch64; needs gcc-aarch64-linux-gnu.
-check-aarch64: build-deps
-	packaging/test/aarch64 --workspace --exclude boss-chaos-tests
-	packaging/test/aarch64 --manifest-path node/wasm/Cargo.toml
+AARCH64 := $(CARGO_TARGET_DIR)/cross/aarch64-unknown-linux-gnu/quick
+
+# Run the README's first example (static programs) and the conformance tests on an emulated ARM server; needs root.
+test-aarch64:
+	@./.ci/deps test-aarch64
+	packaging/cross-build aarch64-unknown-linux-gnu --profile quick $(PROGRAMS) --test node
+	chaos-tests/emulated-arm/run chaos-tests/emulated-arm/scenario $(addprefix $(AARCH64)/,boss-node boss-guest) \
+	    $(AARCH64)/static/boss* $$(ls -t $(AARCH64)/deps/node-* | grep -v '\.[a-z]*$$' | head -n 1)
+
+# Check that bossctl compiles and links for macOS.
+check-macos: build-deps
+	packaging/cross-build aarch64-apple-darwin --profile quick
 
 # Check formatting, lints and documentation, without changing files.
 check: fmt security python javascript check-console clippy clippy-wasm doc-lints
@@ -220,13 +241,20 @@ security:
 
 PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
 
-# Lint the Python files, and check the types of those that are not tests.
+# Lint the Python files, and check their types. Scenario scripts need no annotations, and import from their own directory.
 python: check-deps
 	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
 	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
 	$(PYTHON_TOOLS)/ruff check --no-cache .
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore chaos-tests/memory chaos-tests/bench/task_images
+	chaos-tests/bench/tables/write.py
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore chaos-tests/memory chaos-tests/bench/task_images chaos-tests/bench/tables
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null python/boss_sdk python/examples python/tests
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null --ignore-missing-imports --allow-subclassing-any --allow-untyped-decorators \
+	    $(addprefix docs/harnesses/,training verifiers-task openenv-task)
+	for directory in $$(find chaos-tests/tests chaos-tests/episodes chaos-tests/src chaos-tests/bench/src packaging -name '*.py' -printf '%h\n' | sort -u); do \
+	    $(PYTHON_TOOLS)/mypy --check-untyped-defs --ignore-missing-imports --cache-dir $(PYTHON_TOOLS)/../cache $$directory/*.py || exit; \
+	done
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null --ignore-missing-imports chaos-tests/tests/system/e2b/webhooks.py
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
 
@@ -282,13 +310,13 @@ fix:
 	$(CARGO) fmt --manifest-path node/wasm/Cargo.toml
 
 # Run server N of the development cluster in the foreground.
-run-server: programs
-	@test -d $(BOSS_DEV_DIR) || $(DEBUG)/bossctl dev init --dir $(BOSS_DEV_DIR) --servers 1 --nodes 1
-	$(DEBUG)/boss-server --config $(BOSS_DEV_DIR)/servers/$(N)/server.toml $(if $(filter 1,$(N)),--initialize)
+run-server: quick
+	@test -d $(BOSS_DEV_DIR) || $(QUICK)/bossctl dev init --dir $(BOSS_DEV_DIR) --servers 1 --nodes 1
+	$(QUICK)/boss-server --config $(BOSS_DEV_DIR)/servers/$(N)/server.toml $(if $(filter 1,$(N)),--initialize)
 
 # Run node NAME of the development cluster in the foreground.
-run-node: programs
-	$(DEBUG)/boss-node --config $(BOSS_DEV_DIR)/nodes/$(NAME)/node.toml
+run-node: quick
+	$(QUICK)/boss-node --config $(BOSS_DEV_DIR)/nodes/$(NAME)/node.toml
 
 # Apply the example.
 apply-example:
@@ -374,11 +402,20 @@ bench-compare: deps
 	    $(CARGO) build --locked --profile $(BENCH_PROFILE) --workspace --bins && \
 	    $(if $(filter dev,$(BENCH_PROFILE)),$(DEBUG),$(RELEASE))/boss-bench compare --release $$release --rounds $(ROUNDS)
 
+# Print the time to boot a microVM and run a command, with KVM if it works here; needs root.
+bench-vms: deps tools
+	$(RELEASE)/boss-bench vms
+
+# Measure the shipped build, and rewrite the tables of docs/benchmarks.md, or that of SECTION; needs root and an idle machine.
+bench-tables: deps production tools
+	docker=$$(./.ci/buildkit) && PATH=$$docker:$$PATH BOSS_CHAOS_BINARIES=$(CARGO_TARGET_DIR)/production \
+	    chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
+
 # Compare the registry with etcd, which must be installed.
 bench-etcd: tools
 	$(RELEASE)/boss-bench etcd
 
 # Stop the development cluster and delete its state directory.
 clean-dev:
-	-$(DEBUG)/bossctl dev down --dir $(BOSS_DEV_DIR)
+	-$(QUICK)/bossctl dev down --dir $(BOSS_DEV_DIR)
 	rm -rf $(BOSS_DEV_DIR)

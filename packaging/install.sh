@@ -8,10 +8,11 @@ default_url=''
 
 usage() {
     cat <<END
-Usage: install.sh [--url URL] [--prefix DIR]
+Usage: install.sh [--url URL] [--prefix DIR] [--static]
 
   --url URL     The directory with SHA256SUMS and the archives (BOSS_DOWNLOAD_URL${default_url:+; default $default_url})
   --prefix DIR  Where to install (default /usr/local)
+  --static      Install the statically linked programs (default on Linux without glibc 2.34 or later)
 END
 }
 
@@ -20,6 +21,7 @@ fail() { printf 'error: %s\n' "$1" >&2 && exit "${2:-1}"; }
 parse_arguments() {
     url=${BOSS_DOWNLOAD_URL:-$default_url}
     prefix=/usr/local
+    static=false
     while [ $# -gt 0 ]; do
         case $1 in
         --url=?*) url=${1#*=} ;;
@@ -29,6 +31,7 @@ parse_arguments() {
             if [ "$1" = --url ]; then url=$2; else prefix=$2; fi
             shift
             ;;
+        --static) static=true ;;
         -h | --help) usage && exit ;;
         *) fail "unknown argument $1; see --help" 2 ;;
         esac
@@ -48,22 +51,27 @@ download() {
         wget -q -O "$work/$1" -- "${url%/}/$1"
     else
         fail "curl is missing: install it, or wget"
-    fi || fail "cannot download $1: check the URL and the network, and try again"
+    fi || fail "cannot download $1: check the URL and the network; behind a proxy, use sudo -E"
 }
 
 fetch_archive() {
     platform=$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+    # Under Rosetta, uname reports the emulated CPU.
+    [ "$platform" != darwin-amd64 ] || [ "$(sysctl -n hw.optional.arm64 2>/dev/null)" != 1 ] || platform=darwin-arm64
+    case $(getconf GNU_LIBC_VERSION 2>/dev/null) in 'glibc 2.3'[4-9]* | 'glibc 2.'[4-9][0-9]*) ;; *) static=true ;; esac
+    if $static && [ "${platform%-*}" = linux ]; then platform=$platform-static; fi
     download SHA256SUMS
     grep -Eq '^[0-9a-f]{64} ' "$work/SHA256SUMS" || fail "SHA256SUMS contains no checksums: check the URL"
     grep -Ex "[0-9a-f]{64}  boss-[0-9][0-9A-Za-z.+-]*-$platform\.tar\.gz" "$work/SHA256SUMS" >"$work/entry" ||
         fail "this release has no archive for $platform: see the supported platforms in docs/get-started/install.md"
     [ "$(wc -l <"$work/entry")" -eq 1 ] || fail "SHA256SUMS lists several archives for $platform: use the URL of one release"
-    for tool in sha256sum tar gzip find; do
-        command -v $tool >/dev/null || fail "$tool is missing: install it"
+    case $platform in darwin-*) set -- shasum -a 256 ;; *) set -- sha256sum ;; esac
+    for tool in "$1" tar gzip find; do
+        command -v "$tool" >/dev/null || fail "$tool is missing: install it"
     done
     read -r expected archive <"$work/entry"
     download "$archive"
-    [ "$(sha256sum <"$work/$archive")" = "$expected  -" ] ||
+    [ "$("$@" <"$work/$archive")" = "$expected  -" ] ||
         fail "the checksum of $archive does not match SHA256SUMS: try again, or use another URL"
 }
 
@@ -106,7 +114,7 @@ install_archive() {
         sort >"$work/paths"
     for_each_path stage || fail "cannot write to $prefix: use sudo, free disk space, or pass another --prefix"
     version=$("$prefix/bin/bossctl.new-$$" --version) ||
-        fail "the programs do not run on this machine: they need glibc 2.34 or later"
+        fail "the programs do not run on this machine: try --static, and check that $prefix is not mounted noexec"
     trap '' HUP INT TERM
     if ! for_each_path replace; then
         failed=$prefix/${path#./}
@@ -128,7 +136,10 @@ run_installer() {
     fetch_archive
     install_archive
     echo "Installed Boss ${version#* } in $prefix."
-    if [ -d /etc/boss ]; then
+    case :$PATH: in *:"$prefix/bin":*) ;; *) echo "Add $prefix/bin to your PATH." ;; esac
+    if [ "${platform%-*}" = darwin ]; then
+        echo "To connect to a cluster: $prefix/bin/bossctl context --help"
+    elif [ -d /etc/boss ]; then
         echo "To run the new programs: sudo $prefix/bin/bossctl cluster up --restart"
     else
         echo "To start a cluster: sudo $prefix/bin/bossctl cluster up"

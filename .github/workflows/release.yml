@@ -19,10 +19,13 @@ jobs:
         include:
           - platform: linux-amd64
             runner: ubuntu-24.04
+            macos: "1"
+          - platform: linux-arm64
+            runner: ubuntu-24.04-arm
     runs-on: ${{ matrix.runner }}
     # The programs need the glibc that they are built with, so this is the oldest supported Debian.
     container: rust:1-bookworm
-    timeout-minutes: 240
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
         with:
@@ -30,16 +33,25 @@ jobs:
       - name: Install the tools
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          # The release includes the source of glibc, which Debian serves only for the current version.
+          sed -i 's/^Types: deb$/& deb-src/' /etc/apt/sources.list.d/debian.sources
           apt-get update
-          apt-get install -y --no-install-recommends binutils ca-certificates nftables python3 rpm
+          apt-get install -y --no-install-recommends binutils ca-certificates libc6-dev nftables python3-venv rpm
           rustup toolchain install
           rustup component add llvm-tools
+          rustup target add aarch64-apple-darwin
       - name: Check that the tag names the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build
+        env:
+          MACOS: ${{ matrix.macos }}
         run: make dist CRIU_SOURCE=1 DOWNLOAD_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
       - name: Install the archive
         run: sh dist/install.sh --url "file://$PWD/dist"
+      - name: Check that the static programs need no library
+        run: |
+          sh dist/install.sh --url "file://$PWD/dist" --static
+          for program in bossctl boss-server boss-node; do chroot /usr/local/bin "/$program" --version; done
       - uses: actions/upload-artifact@v5
         with:
           name: ${{ matrix.platform }}
@@ -47,8 +59,18 @@ jobs:
           compression-level: 0
           if-no-files-found: error
 
-  publish:
+  install-on-macos:
     needs: build
+    runs-on: macos-15
+    timeout-minutes: 15
+    steps:
+      - uses: actions/download-artifact@v6
+        with:
+          name: linux-amd64
+      - run: sh install.sh --url "file://$PWD" --prefix "$RUNNER_TEMP/boss"
+
+  publish:
+    needs: install-on-macos
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -22,8 +22,12 @@ const LOG_FILTER: &str = "info,h2=warn,openraft=warn,openraft::replication=error
                           openraft::core::heartbeat=error,openraft::core::raft_core=error";
 /// A write allocates and frees hundreds of small objects, often on different threads, which
 /// jemalloc handles well.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: Allocator<tikv_jemallocator::Jemalloc> = Allocator(tikv_jemallocator::Jemalloc);
+#[cfg(not(feature = "jemalloc"))]
+#[global_allocator]
+static ALLOCATOR: Allocator<std::alloc::System> = Allocator(std::alloc::System);
 
 const FAILED: u8 = 1;
 const MISCONFIGURED: u8 = 2;
@@ -31,6 +35,7 @@ const REMOVED: u8 = 3;
 const RESTART: u8 = 4;
 
 fn main() -> ExitCode {
+    boss_base::init_static_glibc!();
     boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     if let Err(bug_error) = bugs::check() {
         return exit_with([format!("boss-server: {bug_error}")], MISCONFIGURED);
