@@ -1,6 +1,7 @@
 //! Native containers. The types here describe a container, and the submodules create its
 //! namespaces, root file system and privileges in the monitor's child processes.
 
+pub(crate) mod apparmor;
 mod cgroup_mounts;
 mod copying;
 mod detached_mounts;
@@ -149,6 +150,9 @@ pub struct Container {
     pub sysctls: Vec<(String, String)>,
     /// The user and privileges.
     pub security: Security,
+    /// Whether the pod asks for the AppArmor profile `Unconfined`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub without_apparmor: bool,
     /// The volume mounts, in mount order.
     pub mounts: Vec<Mount>,
     /// Whether the pod has other containers. They share the UTS, IPC and network namespaces.
@@ -371,6 +375,9 @@ pub struct RootFs {
     pub links: Vec<Link>,
     /// The interpreter, if any. Set it with [`crate::files::Plan::set_interpreter`].
     pub interpreter: Option<Interpreter>,
+    /// Whether programs run with [`boss_base::apparmor::PROFILE`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_apparmor_profile: bool,
 }
 
 /// A symbolic link in a container.

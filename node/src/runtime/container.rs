@@ -1,6 +1,7 @@
 //! The container provider: each sandbox is a process with an image's files and its own namespaces.
 //! The provider plans the root file system, and the monitor builds it.
 
+pub(super) mod apparmor;
 mod checkpoints;
 mod criu;
 mod gpus;
@@ -224,6 +225,7 @@ impl Provider for ContainerProvider {
         Box::pin(async move {
             seccomp::load(&self.seccomp_dir, &mut plan.spec)?;
             let mut root = self.root(&plan.spec, dir, resources)?;
+            root.has_apparmor_profile = apparmor::prepare(&plan.spec).await;
             gpus::add(&self.devices, dir, &mut plan.spec, &mut root)?;
             host_devices::add(&plan.spec, &mut root)?;
             let restore = checkpoints::plan_restore(&self.criu, &plan.spec, dir, resources).await?;

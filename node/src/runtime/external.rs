@@ -168,14 +168,18 @@ impl External {
         self.state_dir.join(STAGING).join(id.to_string())
     }
 
-    fn complete_plan(
+    async fn complete_plan(
         &self,
         mut plan: Plan,
         dir: &Path,
         resources: &Resources,
     ) -> Result<Plan, Error> {
         let (engine, agent) = self.locate()?;
-        let root = container::root_fs(&plan.spec, dir, resources)?;
+        let mut root = container::root_fs(&plan.spec, dir, resources)?;
+        // Docker applies its own profile, and gVisor runs no program on the host's kernel.
+        if matches!(&engine, Engine::Oci(runtime) if !runtime.is_gvisor) {
+            root.has_apparmor_profile = container::apparmor::prepare(&plan.spec).await;
+        }
         // The runtime creates the container's cgroups, and the shim then records them in the
         // plan.
         let cgroups = std::mem::take(&mut plan.cgroups);
@@ -240,7 +244,7 @@ impl Provider for External {
         dir: &'a Path,
         resources: &'a Resources,
     ) -> BoxFuture<'a, Result<Plan, Error>> {
-        Box::pin(async move { self.complete_plan(plan, dir, resources) })
+        Box::pin(self.complete_plan(plan, dir, resources))
     }
 
     fn cgroup_limits(&self, dir: &Path, limits: Limits) -> io::Result<Limits> {

@@ -212,7 +212,8 @@ impl HostConfig {
                 ("seccomp", "unconfined") => {
                     context.seccomp_profile.get_or_insert_default().r#type = "Unconfined".into();
                 }
-                // Pods have neither an AppArmor profile nor an SELinux label.
+                // Pods have no SELinux label. Their AppArmor profile allows the mounts for which clients
+                // turn off Docker's, and tenants may not ask for `Unconfined`.
                 ("apparmor", "unconfined") | ("label", "disable") | ("seccomp", "builtin") => {}
                 (name, _) => return refuse(&format!("SecurityOpt {name:?}"), "remove the option"),
             }

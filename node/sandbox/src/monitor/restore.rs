@@ -125,6 +125,7 @@ impl Restorer<'_> {
             first_host_id: root.users,
         };
         let images = self.restore.checkpoint.dir();
+        criu::images::set_apparmor_profile(images, root.has_apparmor_profile)?;
         criu::images::adapt(images, &destination)?;
         // Volumes may have changed since the checkpoint.
         criu::deleted_files::relocate(images, &Root(&template.root), &self.plan.spec.id.uid)?;

@@ -67,7 +67,7 @@ impl StartError {
 
 /// The setup steps of a child, in order. The failed step determines the error message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum SetupStep {
     Session,
     Signals,
     Cgroup,
@@ -322,28 +322,34 @@ pub(super) fn stdio_failed(error: io::Error) -> StartError {
 }
 
 /// Builds the error for a failed step, with advice where possible.
-fn step_error(plan: &Plan, path: &str, step: Step, error: &io::Error) -> StartError {
+fn step_error(plan: &Plan, path: &str, step: SetupStep, error: &io::Error) -> StartError {
     let spec = &plan.spec;
     let as_user = plan.user.map_or_else(String::new, |user| format!(" as user {}", user.uid));
     let mut program = None;
     let (fallback, message) = match step {
-        Step::WorkingDir => {
+        SetupStep::WorkingDir => {
             let dir = spec.working_dir.as_deref().unwrap_or_default();
             let message = format!("cannot use the working directory {dir:?}{as_user}: {error}");
             (Reason::CreateFailed, message)
         }
-        Step::User => (Reason::CreateFailed, format!("cannot run the program{as_user}: {error}")),
-        Step::Rlimit => {
+        SetupStep::User => {
+            (Reason::CreateFailed, format!("cannot run the program{as_user}: {error}"))
+        }
+        SetupStep::Rlimit => {
             let names: Vec<&str> =
                 spec.rlimits.iter().map(|limit| limit.resource.as_str()).collect();
             (Reason::CreateFailed, format!("cannot set the rlimits {}: {error}", names.join(", ")))
         }
-        Step::Cgroup => (Reason::CreateFailed, format!("cannot join the cgroups: {error}")),
-        Step::Session | Step::Signals | Step::Container | Step::Privileges | Step::Descriptors => {
+        SetupStep::Cgroup => (Reason::CreateFailed, format!("cannot join the cgroups: {error}")),
+        SetupStep::Session
+        | SetupStep::Signals
+        | SetupStep::Container
+        | SetupStep::Privileges
+        | SetupStep::Descriptors => {
             (Reason::CreateFailed, format!("cannot prepare the process: {error}"))
         }
-        Step::Init => (Reason::CreateFailed, format!("cannot start the init: {error}")),
-        Step::Program => {
+        SetupStep::Init => (Reason::CreateFailed, format!("cannot start the init: {error}")),
+        SetupStep::Program => {
             let file = ProgramFile::find(spec, path);
             let cause = file.explain(error);
             program = Some(file.reason().to_owned());

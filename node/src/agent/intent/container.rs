@@ -4,7 +4,7 @@
 use boss_client::sandbox::DEFAULT_USER_ANNOTATION;
 use boss_proto::{
     annotations::DOCKER_CONTAINER,
-    intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
+    intent::{ArtifactType, Isolation, NetworkMode, ProfileType, Reason, SandboxClass},
     quantity::Amounts,
     security::{self, Effective},
     shared_network, v1,
@@ -104,6 +104,7 @@ pub(super) fn container(
             .filter(|name| !name.is_empty() && !spec.host_pid && !spec.share_process_namespace),
         sysctls: sysctls(spec),
         security: security(spec, container),
+        without_apparmor: is_apparmor_unconfined(spec, container),
         // Filled in when the volumes are created.
         mounts: Vec::new(),
         has_sibling_containers: super::containers(spec).count() > 1,
@@ -253,6 +254,12 @@ pub(super) fn network(spec: &v1::PodSpec) -> Network {
         Some(NetworkMode::Nat) => Network::Nat,
         _ => Network::None,
     }
+}
+
+fn is_apparmor_unconfined(spec: &v1::PodSpec, container: &v1::Container) -> bool {
+    let own = || container.security_context.as_ref()?.app_armor_profile.as_ref();
+    let profile = own().or_else(|| spec.security_context.as_ref()?.app_armor_profile.as_ref());
+    profile.is_some_and(|profile| profile.r#type == ProfileType::Unconfined.as_str())
 }
 
 fn security(spec: &v1::PodSpec, container: &v1::Container) -> Security {

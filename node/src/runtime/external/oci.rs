@@ -171,6 +171,9 @@ fn config<'a>(
         config["linux"]["readonlyPaths"] = json!(external::read_only_paths());
         config["linux"]["seccomp"] = json!(external::seccomp_profile(security)?);
     }
+    if spec.launch.root.has_apparmor_profile {
+        config["process"]["apparmorProfile"] = json!(boss_base::apparmor::PROFILE);
+    }
     Ok(config)
 }
 

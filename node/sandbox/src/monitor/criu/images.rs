@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_base::apparmor::PROFILE;
 use nix::libc;
 
 use super::protobuf::{Message, edit_first_entry, edit_image};
@@ -37,6 +38,10 @@ const NODE_NAME: u32 = 1;
 /// The fields of `userns_entry`, and the field of their ranges with the first host ID.
 const ID_MAPS: [u32; 2] = [1, 2];
 const FIRST_HOST_ID: u32 = 2;
+/// The path from `core_entry` to the AppArmor profile of a thread.
+const THREAD: u32 = 5;
+const CREDENTIALS: u32 = 10;
+const LSM_PROFILE: u32 = 15;
 /// The fields of `tty_info_entry`.
 const TERMINAL_TYPE: u32 = 2;
 const TERMINAL_SESSION: u32 = 6;
@@ -101,6 +106,20 @@ pub(in crate::monitor) fn adapt(dir: &Path, destination: &Destination<'_>) -> io
         fs::set_permissions(entry?.path(), Permissions::from_mode(0o644))?;
     }
     fs::set_permissions(dir, Permissions::from_mode(0o755))
+}
+
+/// Gives all threads the AppArmor profile of containers, or takes it from them. CRIU's
+/// `--lsm-profile` skips the threads that were saved without a profile.
+pub(in crate::monitor) fn set_apparmor_profile(dir: &Path, has_profile: bool) -> io::Result<()> {
+    let set = |credentials: &mut Message| {
+        match (credentials.text(LSM_PROFILE).starts_with(PROFILE.as_bytes()), has_profile) {
+            (false, true) => credentials.set_text(LSM_PROFILE, PROFILE.as_bytes()),
+            (true, false) => credentials.set_numbers(LSM_PROFILE, &[]),
+            _ => {}
+        }
+        Ok(())
+    };
+    edit_each(dir, "core-", |core| core.edit(THREAD, |thread| thread.edit(CREDENTIALS, set)))
 }
 
 /// Replaces each open `/dev/tty` with the terminal of its session. CRIU cannot do that for a

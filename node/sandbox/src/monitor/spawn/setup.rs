@@ -20,11 +20,11 @@ use rustix::{
     thread::ThreadNameSpaceType,
 };
 
-use super::{StartError, Step, setup_failed, stdio_failed, step_error};
+use super::{SetupStep, StartError, setup_failed, stdio_failed, step_error};
 use crate::{
     container::{
         self, ChildStatus, ContainerConfig, Forked, Identity, Namespaces, Pause, Privileges,
-        StatusSender,
+        StatusSender, apparmor,
         init::{self, Init},
     },
     files::Plan,
@@ -40,7 +40,7 @@ use crate::{
 
 /// The step that failed, and why.
 struct StepError {
-    step: Step,
+    step: SetupStep,
     error: io::Error,
 }
 
@@ -115,8 +115,11 @@ impl<'a> Setup<'a> {
             }
             let target = namespaces.map_or(Target::Host, Target::Existing);
             let prepared = self.prepare(&mut command, stdio, target);
-            let failed = step(Step::Container, || status.wait()).and(prepared).err();
-            self.fail(&status, failed.unwrap_or_else(|| self.exec(&mut command, Step::Program)))
+            let failed = step(SetupStep::Container, || status.wait()).and(prepared).err();
+            self.fail(
+                &status,
+                failed.unwrap_or_else(|| self.exec(&mut command, SetupStep::Program)),
+            )
         };
         match namespaces.and_then(|namespaces| namespaces.init.as_ref()) {
             Some(init) => init.fork(child_main),
@@ -171,7 +174,8 @@ impl<'a> Setup<'a> {
         let (sender, receiver) = UnixStream::pair().map_err(stdio_failed)?;
         let child_main = |status: StatusSender| {
             inherited::set_oom_score_adj(self.plan.spec.limits.oom_score_adj);
-            let built = container::build(config).and_then(|identity| {
+            let confined = apparmor::enter_on_exec(config.root);
+            let built = confined.and_then(|()| container::build(config)).and_then(|identity| {
                 let reports = has_init.then(|| init::connect(&receiver)).transpose()?;
                 status.send(&ChildStatus::Created(identity.clone()))?;
                 // Other containers of the pod may see this process. Until now, its capabilities
@@ -246,7 +250,7 @@ impl<'a> Setup<'a> {
         target: Target<'_>,
     ) -> StepError {
         match self.prepare(command, stdio, target) {
-            Ok(()) => self.exec(command, Step::Program),
+            Ok(()) => self.exec(command, SetupStep::Program),
             Err(failed) => failed,
         }
     }
@@ -257,23 +261,23 @@ impl<'a> Setup<'a> {
     fn exec_init(&self, program: &Command, stdio: &ChildStdio, target: Target<'_>) -> StepError {
         let (_mount, mut command) = match init::install() {
             Ok(installed) => installed,
-            Err(error) => return StepError { step: Step::Init, error },
+            Err(error) => return StepError { step: SetupStep::Init, error },
         };
         command.args(self.plan.spec.is_idle().then_some(init::IDLE_ARGUMENT));
         command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
         let prepared = self.prepare(&mut command, stdio, target);
-        match prepared.and_then(|()| step(Step::Init, init::block_signals)) {
-            Ok(()) => self.exec(&mut command, Step::Init),
+        match prepared.and_then(|()| step(SetupStep::Init, init::block_signals)) {
+            Ok(()) => self.exec(&mut command, SetupStep::Init),
             Err(failed) => failed,
         }
     }
 
     /// Executes a prepared command, and returns only on failure. The named seccomp profile also
     /// confines the init, because the program can write to the init's memory.
-    fn exec(&self, command: &mut Command, step: Step) -> StepError {
+    fn exec(&self, command: &mut Command, step: SetupStep) -> StepError {
         match self.privileges.iter().try_for_each(Privileges::install_localhost_profile) {
             Ok(()) => StepError { step, error: command.exec() },
-            Err(error) => StepError { step: Step::Privileges, error },
+            Err(error) => StepError { step: SetupStep::Privileges, error },
         }
     }
 
@@ -283,7 +287,7 @@ impl<'a> Setup<'a> {
         stdio: &ChildStdio,
         target: Target<'_>,
     ) -> Result<(), StepError> {
-        step(Step::Descriptors, || {
+        step(SetupStep::Descriptors, || {
             let mut stdin = stdio.stdin.as_ref().map(OwnedFd::try_clone).transpose()?;
             if stdin.is_none() && self.plan.interpreter().is_some() {
                 // An interpreter's container has no /dev/null.
@@ -293,13 +297,13 @@ impl<'a> Setup<'a> {
             command.stdout(stdio.stdout.try_clone()?).stderr(stdio.stderr.try_clone()?);
             Ok(())
         })?;
-        step(Step::Session, || Ok(setsid().map(|_| ())?))?;
+        step(SetupStep::Session, || Ok(setsid().map(|_| ())?))?;
         if stdio.is_terminal {
-            step(Step::Session, || Ok(ioctl_tiocsctty(&stdio.stdout)?))?;
+            step(SetupStep::Session, || Ok(ioctl_tiocsctty(&stdio.stdout)?))?;
         }
-        step(Step::Signals, reset_signals)?;
+        step(SetupStep::Signals, reset_signals)?;
         if !matches!(target, Target::New(_)) {
-            step(Step::Cgroup, || {
+            step(SetupStep::Cgroup, || {
                 self.groups.iter().try_for_each(|mut file| file.write_all(b"0"))
             })?;
         }
@@ -315,8 +319,11 @@ impl<'a> Setup<'a> {
             Target::Host => None,
             Target::New(identity) => Some(identity),
             Target::Existing(namespaces) => {
-                step(Step::User, || chown_stdio_to(stdio, namespaces.host_uid))?;
-                step(Step::Container, || namespaces.enter())?;
+                step(SetupStep::User, || chown_stdio_to(stdio, namespaces.host_uid))?;
+                step(SetupStep::Privileges, || {
+                    self.plan.root.iter().try_for_each(apparmor::enter_on_exec)
+                })?;
+                step(SetupStep::Container, || namespaces.enter())?;
                 Some(&namespaces.identity)
             }
         };
@@ -327,21 +334,21 @@ impl<'a> Setup<'a> {
                 if !command.get_envs().any(|(name, _)| name == "HOME") {
                     command.env("HOME", &identity.home);
                 }
-                step(Step::User, || privileges.apply(identity))?;
+                step(SetupStep::User, || privileges.apply(identity))?;
             }
             _ => {
-                step(Step::User, || self.plan.assume_process_user())?;
+                step(SetupStep::User, || self.plan.assume_process_user())?;
                 // Set the rlimits as the user, because root could raise any of them.
                 self.set_rlimits()?;
             }
         }
         if let Some(dir) = &self.plan.spec.working_dir {
-            step(Step::WorkingDir, || match target {
+            step(SetupStep::WorkingDir, || match target {
                 Target::Host => Ok(chdir(dir.as_str())?),
                 Target::Existing(_) | Target::New(_) => container::change_directory(dir),
             })?;
         }
-        step(Step::Privileges, || {
+        step(SetupStep::Privileges, || {
             if self.privileges.is_none() {
                 prctl::set_no_new_privs()?;
             }
@@ -353,12 +360,12 @@ impl<'a> Setup<'a> {
             // resets it.
             Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
         })?;
-        step(Step::Descriptors, close_others_on_exec)
+        step(SetupStep::Descriptors, close_others_on_exec)
     }
 
     fn set_rlimits(&self) -> Result<(), StepError> {
         let set = |(resource, limit): &(Resource, Rlimit)| Ok(setrlimit(*resource, *limit)?);
-        step(Step::Rlimit, || self.rlimits.iter().try_for_each(set))
+        step(SetupStep::Rlimit, || self.rlimits.iter().try_for_each(set))
     }
 }
 
@@ -379,7 +386,7 @@ fn wait_for_exec(child: Forked) -> Result<Pid, StartError> {
     failure.map_or(Ok(pid), |status| Err(status.into()))
 }
 
-fn step(step: Step, action: impl FnOnce() -> io::Result<()>) -> Result<(), StepError> {
+fn step(step: SetupStep, action: impl FnOnce() -> io::Result<()>) -> Result<(), StepError> {
     action().map_err(|error| StepError { step, error })
 }
 
