@@ -101,7 +101,8 @@ class Cluster:
         """Lists the objects, files, mounts and cgroups of sandboxes."""
         found = self.bossctl("get", "pods,snapshots", "-o", "name").split()
         nodes = self.directory / "nodes"
-        found += [str(path) for path in nodes.rglob("*") if UID.search(path.name)]
+        # Sandbox records are kept on purpose, under the UID of their namespace.
+        found += [str(path) for path in nodes.rglob("*") if UID.search(path.name) and path.parent.name != "history"]
         for scratch in "staging", "images/new":
             found += [str(path) for path in nodes.glob(f"*/state/{scratch}/*")]
         found += [str(path) for path in self.layers() - self.image_layers]

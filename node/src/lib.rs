@@ -1,6 +1,9 @@
 //! The node agent: watches the pods bound to one machine, runs them as sandboxes, and reports their
 //! status.
 
+// Proving that the futures of image builds are `Send` exceeds the default limit.
+#![recursion_limit = "256"]
+
 pub mod config;
 mod cpu;
 pub mod identity;
@@ -13,6 +16,7 @@ pub mod artifacts;
 pub mod devices;
 pub mod disk;
 pub mod network;
+mod records;
 pub mod volumes;
 
 pub mod runtime;

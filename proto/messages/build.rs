@@ -22,6 +22,7 @@ const FILES: &[&str] = &[
     "boss/v1/network_rules.proto",
     "boss/v1/commands.proto",
     "boss/v1/files.proto",
+    "boss/v1/history.proto",
     "boss/v1/images.proto",
     "boss/v1/snapshot.proto",
     "boss/v1/storage_snapshot.proto",

@@ -21,7 +21,7 @@ use self::words::ReleasedValues;
 use crate::v1::Object;
 
 /// The apply versions before the newest, each with the list of fields that its servers know.
-const RELEASED: [(u32, &str); 11] = [
+const RELEASED: [(u32, &str); 12] = [
     (5, include_str!("released/5.txt")),
     (6, include_str!("released/6.txt")),
     (7, include_str!("released/7.txt")),
@@ -33,9 +33,10 @@ const RELEASED: [(u32, &str); 11] = [
     (13, include_str!("released/13.txt")),
     (14, include_str!("released/14.txt")),
     (15, include_str!("released/15.txt")),
+    (16, include_str!("released/16.txt")),
 ];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 16;
+pub const NEWEST: u32 = 17;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

@@ -15,6 +15,7 @@ pub mod liveness;
 mod pod_calls;
 mod pods;
 pub(crate) mod profiles;
+mod records;
 mod relay;
 mod session;
 pub(crate) mod snapshots;

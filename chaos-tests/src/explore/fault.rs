@@ -17,6 +17,8 @@ pub enum Guarantee {
     TenantsAreIsolated,
     /// Quota and usage agree with what is stored.
     UsageIsCounted,
+    /// A deleted sandbox has a record that says why it ended.
+    RecordIsKept,
     /// When all is deleted, nothing is left.
     NothingIsLeft,
     /// Servers and agents do not panic, and return after a fault.

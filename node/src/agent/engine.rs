@@ -23,6 +23,7 @@ mod preparation;
 mod protected_files;
 pub(super) mod pull_secrets;
 pub mod reconcile;
+mod records;
 mod remote;
 mod resize;
 pub mod resources;
@@ -306,6 +307,9 @@ impl Engine {
                             && !boss_proto::hibernation::is_requested(&pod)
                         {
                             self.save_commands(&uid, &pod);
+                        }
+                        if let Some(local) = self.pods.get_mut(&uid) {
+                            local.deleted_object = Some(pod);
                         }
                         self.handle_deleted(&uid);
                     }

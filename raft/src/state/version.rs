@@ -117,6 +117,13 @@ pub(super) const ADMISSION_POLICIES: ApplyVersion = ApplyVersion(15);
 /// Since this version pods can wait in the queue for a quota, and can be resized.
 pub(super) const QUEUES: ApplyVersion = ApplyVersion(16);
 
+/// Since this version the registry stores life cycle webhooks. Older servers would drop them.
+pub(super) const LIFECYCLE_WEBHOOKS: ApplyVersion = ApplyVersion(17);
+
+/// Since this version a namespace can turn warm sandboxes on or off, and other pods ignore them in
+/// quotas.
+pub(super) const WARM_SANDBOXES: ApplyVersion = ApplyVersion(17);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -125,7 +132,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = QUEUES;
+    pub const NEWEST: Self = LIFECYCLE_WEBHOOKS;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -152,6 +159,8 @@ impl ApplyVersion {
     pub const WITH_ADMISSION_POLICIES: Self = ADMISSION_POLICIES;
     /// The first version with the queue, resizing, node groups and prepared images.
     pub const WITH_QUEUES: Self = QUEUES;
+    /// The first version with life cycle webhooks.
+    pub const WITH_LIFECYCLE_WEBHOOKS: Self = LIFECYCLE_WEBHOOKS;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

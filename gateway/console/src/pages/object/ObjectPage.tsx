@@ -21,6 +21,7 @@ import { Egress } from "../sandbox/Egress.tsx";
 import { Files } from "../sandbox/Files.tsx";
 import { InContainer } from "../sandbox/InContainer.tsx";
 import { SandboxSummary } from "../sandbox/SandboxSummary.tsx";
+import { Screen } from "../sandbox/Screen.tsx";
 import { Terminal } from "../sandbox/Terminal.tsx";
 import { Audit } from "./Audit.tsx";
 import { Editor } from "./Editor.tsx";
@@ -49,6 +50,7 @@ function tabsOf(item: Item, can: Can, canReadAudit: boolean): Map<string, VNode>
     tabs.set("terminal", <InContainer item={pod} tab={Terminal} />);
     tabs.set("commands", <InContainer item={pod} tab={Commands} />);
     tabs.set("files", <InContainer item={pod} tab={Files} />);
+    tabs.set("screen", <InContainer item={pod} tab={Screen} />);
   }
   if (pod && (pod.object as Pod).spec?.network?.mode === "nat" && can("get", "pods/log", item.name)) {
     tabs.set("egress", <InContainer item={pod} tab={Egress} />);
@@ -74,7 +76,10 @@ export function ObjectPage({ kind, namespace, name, tab }: Props) {
     if (tabs) return tabs.get(tab) ?? <Empty>This tab does not exist, or you lack permission to use it.</Empty>;
     return (
       <>
-        <Empty>{`This ${noun} does not exist. It may have been deleted.`}</Empty>
+        <Empty>
+          <span>{`This ${noun} does not exist. It may have been deleted.`}</span>
+          {kind === "Pod" && <a href={link(["history", namespace, name])}>Show its record</a>}
+        </Empty>
         {canReadAudit && <Audit of={{ kind, namespace, name }} />}
       </>
     );
