@@ -1,6 +1,7 @@
 //! The file layout and configuration of a machine that permanently runs a server, a node or both.
 
 mod client;
+#[cfg(target_os = "linux")]
 pub mod services;
 pub mod setup;
 

@@ -5,7 +5,9 @@ mod classes;
 mod cluster;
 mod firewall;
 mod host;
+#[cfg(target_os = "linux")]
 mod installation;
+#[cfg(target_os = "linux")]
 mod readiness;
 mod routes;
 #[cfg(target_os = "linux")]
@@ -114,7 +116,9 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
         report.machine = vec![Check("system").ok("a workstation: servers and nodes need Linux")];
     } else if args.scope.map_or(!is_workstation, |scope| scope == DoctorScope::Machine) {
         report.machine = host::check(&machine);
+        #[cfg(target_os = "linux")]
         report.machine.extend(installation::check(&machine).await);
+        #[cfg(target_os = "linux")]
         report.machine.extend(Box::pin(readiness::check(&machine)).await);
         // Look for provider binaries locally only if no agent reported on the sandbox classes,
         // because the agents' reports are more reliable.

@@ -17,6 +17,7 @@ use tokio::{
 
 use crate::{
     args,
+    commands::holder_identity,
     failure::{Exit, Failure},
     session::Session,
     terminal,
@@ -58,11 +59,6 @@ pub(super) async fn run(args: args::Lock, session: &Session) -> Result<Exit, Fai
     }
     // The guard exits with the status of its program.
     exit_status.map(guard::exit_of).map_err(failed)
-}
-
-pub(super) fn holder_identity() -> String {
-    let machine = rustix::system::uname();
-    format!("{}/{}", machine.nodename().to_string_lossy(), std::process::id())
 }
 
 /// Waits for the program, and forwards SIGTERM and SIGHUP to it, so that the lease is released only

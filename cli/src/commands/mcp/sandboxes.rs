@@ -15,7 +15,7 @@ use boss_proto::v1;
 use futures_util::{FutureExt, future::join_all};
 use tokio::sync::Mutex;
 
-use crate::{args::mcp::Mcp, commands::lock, session::Session};
+use crate::{args::mcp::Mcp, commands::holder_identity, session::Session};
 
 /// The label of the pods that a model can access. Forks inherit it.
 const LABEL: &str = "mcp.boss.dev/sandbox";
@@ -125,7 +125,7 @@ impl<'a> Sandboxes<'a> {
         let options = LeaseOptions {
             namespace: self.session.namespace.clone(),
             name: format!("mcp-{random:016x}"),
-            holder: lock::holder_identity(),
+            holder: holder_identity(),
             duration: LEASE_DURATION,
         };
         let held = self.session.client.hold(&options, &self.renewals).await;

@@ -27,7 +27,7 @@ use tokio::{
 
 use crate::{
     args::AutoscaleNodes,
-    commands::lock::holder_identity,
+    commands::holder_identity,
     failure::{Exit, Failure},
     output,
     session::Session,

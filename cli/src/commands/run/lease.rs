@@ -7,7 +7,7 @@ use boss_base::tasks::Tasks;
 use boss_client::{HeldLease, LeaseOptions, sandbox::QueueLease};
 use boss_proto::v1;
 
-use crate::{commands::lock, failure::Failure, session::Session, terminal};
+use crate::{commands::holder_identity, failure::Failure, session::Session, terminal};
 
 /// How long to wait for the lease to be released. If that fails, the lease expires by itself.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ impl Lease {
         let options = LeaseOptions {
             namespace: session.namespace.clone(),
             name: format!("run-{random:016x}"),
-            holder: lock::holder_identity(),
+            holder: holder_identity(),
             duration: Duration::from_secs(seconds.into()),
         };
         let tasks = Tasks::new();
