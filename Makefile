@@ -216,12 +216,12 @@ test-cargo: build-deps
 
 AARCH64 := $(CARGO_TARGET_DIR)/cross/aarch64-unknown-linux-gnu/quick
 
-# Run the README's first example (static programs) and the conformance tests on an emulated ARM server; needs root.
+# Run the README's first example and the conformance tests on an emulated ARM server; needs root.
 test-aarch64:
 	@./.ci/deps test-aarch64
 	packaging/cross-build aarch64-unknown-linux-gnu --profile quick $(PROGRAMS) --test node
-	chaos-tests/emulated-arm/run chaos-tests/emulated-arm/scenario $(addprefix $(AARCH64)/,boss-node boss-guest) \
-	    $(AARCH64)/static/boss* $$(ls -t $(AARCH64)/deps/node-* | grep -v '\.[a-z]*$$' | head -n 1)
+	KERNEL=linux-image-arm64-16k chaos-tests/emulated-arm/run chaos-tests/emulated-arm/scenario $(addprefix $(AARCH64)/,bossctl boss-server boss-node boss-guest) \
+	    $$(ls -t $(AARCH64)/deps/node-* | grep -v '\.[a-z]*$$' | head -n 1)
 
 # Check that bossctl compiles and links for macOS.
 check-macos: build-deps
