@@ -146,9 +146,9 @@ mod tests {
     }
 
     /// A server that dialled caller-supplied addresses could be directed anywhere. Only
-    /// administrators set the addresses of members.
+    /// administrators set the addresses of members, and the egress list of life cycle webhooks.
     #[test]
-    fn only_the_peer_dialer_opens_outgoing_connections() {
+    fn only_the_peer_dialer_and_the_webhook_sender_open_connections() {
         let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut files = Vec::new();
         collect_sources(&crate_dir.join("src"), &mut files);
@@ -170,9 +170,9 @@ mod tests {
         let found: Vec<_> = files
             .into_iter()
             .filter(dials)
-            .map(|path| path.file_name().unwrap().to_owned())
+            .map(|path| path.strip_prefix(crate_dir).unwrap().display().to_string())
             .collect();
-        assert_eq!(found, ["dial.rs"]);
+        assert_eq!(found, ["src/lifecycle/webhook/sender.rs", "../raft/src/network/dial.rs"]);
     }
 
     fn collect_sources(dir: &Path, files: &mut Vec<PathBuf>) {

@@ -184,11 +184,12 @@ mod tests {
     use super::*;
 
     /// The source files that read the configuration.
-    const READERS: [&str; 8] = [
+    const READERS: [&str; 9] = [
         include_str!("../config.rs"),
         include_str!("audit.rs"),
         include_str!("compaction.rs"),
         include_str!("ingress.rs"),
+        include_str!("lifecycle.rs"),
         include_str!("oidc.rs"),
         include_str!("proxy.rs"),
         include_str!("compat.rs"),

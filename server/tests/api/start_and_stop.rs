@@ -160,7 +160,8 @@ async fn the_data_directory_of_another_cluster_or_server_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_cannot_be_built_leaves_nothing_running() {
     let cluster = Cluster::prepare(1);
-    std::fs::write(data_dir(&cluster, 0), "a file in place of the directory").unwrap();
+    std::fs::create_dir_all(data_dir(&cluster, 0)).unwrap();
+    std::fs::write(data_dir(&cluster, 0).join("log"), "a file in place of the directory").unwrap();
     let environment = Environment::new(Arc::new(SystemClock), None);
     let tasks = environment.tasks.clone();
     let error = App::build(cluster.configs[0].clone(), environment).await.map(|_| ()).unwrap_err();
