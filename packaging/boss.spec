@@ -79,7 +79,7 @@ getent passwd boss >/dev/null ||
 %package -n boss-node
 Summary: Boss sandbox orchestrator - node agent
 License: (MIT OR Apache-2.0) AND LGPL-2.1-or-later AND GPL-2.0-only AND LicenseRef-CRIU-libraries
-Requires: bossctl, ca-certificates, nftables, tar
+Requires: bossctl, ca-certificates, gzip, nftables, tar
 Requires(preun): bossctl, nftables
 Provides: bundled(criu)
 
