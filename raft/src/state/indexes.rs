@@ -5,9 +5,9 @@
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
 use boss_proto::{key::Key, kind::Kind, selector::Field};
-use rpds::{HashTrieMapSync, RedBlackTreeSetSync};
+use rpds::HashTrieMapSync;
 
-use super::record::Record;
+use super::{objects::Tree, record::Record};
 
 /// The indexed fields. For `spec.nodeName` only unbound pods are indexed here; bound pods have
 /// their own index in `nodes`.
@@ -22,7 +22,7 @@ const INDEXED: [Field; 7] = [
 ];
 
 /// The ordered keys of the objects that have one value.
-pub(super) type Keys = RedBlackTreeSetSync<Arc<Key>>;
+pub(super) type Keys = Tree<Key>;
 
 /// The indexes of all kinds.
 #[derive(Debug, Clone)]
@@ -151,17 +151,17 @@ impl Indexes {
 
     fn add(&mut self, index_key: IndexKey, key: Arc<Key>) {
         if let Some(keys) = self.0.get_mut(&index_key) {
-            keys.insert_mut(key);
+            keys.insert(key);
         } else {
-            let mut keys = Keys::new_sync();
-            keys.insert_mut(key);
+            let mut keys = Keys::default();
+            keys.insert(key);
             self.0.insert_mut(index_key, keys);
         }
     }
 
     fn remove(&mut self, index_key: IndexKey, key: &Key) {
         let Some(keys) = self.0.get_mut(&index_key) else { return };
-        keys.remove_mut(key);
+        keys.remove(key);
         if keys.is_empty() {
             self.0.remove_mut(&index_key);
         }

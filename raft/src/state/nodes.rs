@@ -3,23 +3,22 @@
 
 use std::sync::Arc;
 
-use boss_proto::{ids::NodeName, intent::PodPhase, key::Key};
-use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
+use boss_proto::{ids::NodeName, intent::PodPhase};
+use rpds::HashTrieMapSync;
 
 use super::{
     annotations,
     feasible::{HOSTNAME_LABEL, NodeUsage, claims::requested_bytes, required_anti_affinity},
+    objects::Objects,
     record::Record,
 };
 
-type Pods = RedBlackTreeMapSync<Key, Arc<Record>>;
-
 /// Pods of one node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct NodePods {
-    pub(super) pods: Pods,
+    pub(super) pods: Objects,
     /// The pods with required anti-affinity.
-    pub(super) anti_affine: Pods,
+    pub(super) anti_affine: Objects,
     pub(super) used: NodeUsage,
 }
 
@@ -28,12 +27,12 @@ pub(super) struct NodePods {
 pub(super) struct ByNode {
     nodes: HashTrieMapSync<NodeName, NodePods>,
     /// The pods whose required anti-affinity has a topology domain larger than one node.
-    wide_anti_affine: Pods,
+    wide_anti_affine: Objects,
 }
 
 impl Default for ByNode {
     fn default() -> Self {
-        Self { nodes: HashTrieMapSync::new_sync(), wide_anti_affine: Pods::new_sync() }
+        Self { nodes: HashTrieMapSync::new_sync(), wide_anti_affine: Objects::default() }
     }
 }
 
@@ -47,7 +46,7 @@ impl ByNode {
         self.nodes.keys()
     }
 
-    pub(super) fn wide_anti_affine(&self) -> &Pods {
+    pub(super) fn wide_anti_affine(&self) -> &Objects {
         &self.wide_anti_affine
     }
 
@@ -71,13 +70,13 @@ impl ByNode {
         let Some(entry) = self.nodes.get_mut(&node) else { return };
         match record.claim() {
             Some(claim) => entry.used.remove_volume(requested_bytes(claim)),
-            None => drop(entry.pods.remove_mut(&record.key)),
+            None => drop(entry.pods.remove(&record.key)),
         }
         if let Some((pod, provider)) = active_pod(record) {
             entry.used.release(pod, provider);
             if !required_anti_affinity(pod.spec.as_ref()).is_empty() {
-                entry.anti_affine.remove_mut(&record.key);
-                self.wide_anti_affine.remove_mut(&record.key);
+                entry.anti_affine.remove(&record.key);
+                self.wide_anti_affine.remove(&record.key);
             }
         }
         if entry.pods.is_empty() && entry.used == NodeUsage::default() {
@@ -91,8 +90,8 @@ impl ByNode {
             return;
         };
         for pods in [&mut entry.pods, &mut entry.anti_affine, &mut self.wide_anti_affine] {
-            if pods.contains_key(&record.key) {
-                pods.insert_mut(record.key.clone(), record.clone());
+            if pods.get(&record.key).is_some() {
+                pods.insert(record.clone());
             }
         }
     }
@@ -100,26 +99,21 @@ impl ByNode {
     fn add(&mut self, record: &Arc<Record>) {
         let Some(node) = record.assigned_node() else { return };
         if !self.nodes.contains_key(&node) {
-            let empty = NodePods {
-                pods: Pods::new_sync(),
-                anti_affine: Pods::new_sync(),
-                used: NodeUsage::default(),
-            };
-            self.nodes.insert_mut(node.clone(), empty);
+            self.nodes.insert_mut(node.clone(), NodePods::default());
         }
         let entry = self.nodes.get_mut(&node).expect("inserted when it was missing");
         match record.claim() {
             Some(claim) => entry.used.add_volume(requested_bytes(claim)),
-            None => entry.pods.insert_mut(record.key.clone(), record.clone()),
+            None => drop(entry.pods.insert(record.clone())),
         }
         if let Some((pod, provider)) = active_pod(record) {
             entry.used.reserve(pod, provider);
             let terms = required_anti_affinity(pod.spec.as_ref());
             if !terms.is_empty() {
-                entry.anti_affine.insert_mut(record.key.clone(), record.clone());
+                entry.anti_affine.insert(record.clone());
             }
             if terms.iter().any(|term| term.topology_key != HOSTNAME_LABEL) {
-                self.wide_anti_affine.insert_mut(record.key.clone(), record.clone());
+                self.wide_anti_affine.insert(record.clone());
             }
         }
     }

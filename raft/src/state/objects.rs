@@ -1,6 +1,6 @@
-//! The objects in key order, in a persistent B+ tree. A clone costs one reference count and is not
-//! affected by later changes; a change copies one small node on each level that a clone still
-//! shares.
+//! Objects, or their keys, in key order, in a persistent B+ tree. A clone costs one reference count
+//! and is not affected by later changes; a change copies one small node on each level that a clone
+//! still shares.
 //!
 //! A binary tree would compare about twenty keys in as many memory locations, where this one
 //! compares the same number in six. Cache misses dominate the cost of a search, so the compared
@@ -29,30 +29,56 @@ const SHORT_MAX: usize = 48;
 
 const _: () = assert!(size_of::<Child>() <= 64, "a child must fit in one cache line");
 
+/// What a tree holds for an object.
+pub(super) trait Keyed: Clone {
+    fn key(&self) -> &Key;
+}
+
+impl Keyed for Record {
+    fn key(&self) -> &Key {
+        &self.key
+    }
+}
+
+impl Keyed for Key {
+    fn key(&self) -> &Key {
+        self
+    }
+}
+
 /// The objects, ordered by key.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Objects {
-    root: Arc<Node>,
+pub(super) type Objects = Tree<Record>;
+
+/// A set that is ordered by key.
+#[derive(Debug, Clone)]
+pub(super) struct Tree<T> {
+    root: Arc<Node<T>>,
     len: usize,
 }
 
+impl<T> Default for Tree<T> {
+    fn default() -> Self {
+        Self { root: Arc::default(), len: 0 }
+    }
+}
+
 #[derive(Debug, Clone)]
-enum Node {
-    Leaf(Vec<Entry>),
-    Inner(Vec<Child>),
+enum Node<T = Record> {
+    Leaf(Vec<Entry<T>>),
+    Inner(Vec<Child<T>>),
 }
 
 /// An object in a leaf.
 #[derive(Debug, Clone)]
-struct Entry {
+struct Entry<T = Record> {
     /// The hash of the key, so that a lookup rarely touches another record of the leaf.
     hash: u64,
-    record: Arc<Record>,
+    record: Arc<T>,
 }
 
-impl Entry {
-    fn new(record: Arc<Record>) -> Self {
-        Self { hash: HASHER.hash_one(&record.key), record }
+impl<T: Keyed> Entry<T> {
+    fn new(record: Arc<T>) -> Self {
+        Self { hash: HASHER.hash_one(record.key()), record }
     }
 }
 
@@ -62,10 +88,10 @@ static HASHER: RandomState = RandomState::with_seeds(1, 2, 3, 4);
 
 /// A child of an inner node.
 #[derive(Debug, Clone)]
-struct Child {
+struct Child<T = Record> {
     /// A lower bound for the keys in the child. It is not used for the first child of a node.
     lower_bound: Boundary,
-    node: Arc<Node>,
+    node: Arc<Node<T>>,
 }
 
 /// A separator key. Most are stored inline, because a [`Key`] is spread over three memory
@@ -121,13 +147,13 @@ fn parts(key: &Key) -> Parts<'_> {
     (key.kind, key.namespace.as_bytes(), key.name.as_bytes())
 }
 
-impl Default for Node {
+impl<T> Default for Node<T> {
     fn default() -> Self {
         Self::Leaf(Vec::new())
     }
 }
 
-impl Objects {
+impl<T: Keyed> Tree<T> {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -136,7 +162,7 @@ impl Objects {
         self.len == 0
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<&Arc<Record>> {
+    pub(super) fn get(&self, key: &Key) -> Option<&Arc<T>> {
         let mut node = &self.root;
         loop {
             match &**node {
@@ -149,7 +175,7 @@ impl Objects {
     }
 
     /// Inserts an object, and returns the one that it replaces.
-    pub(super) fn insert(&mut self, record: Arc<Record>) -> Option<Arc<Record>> {
+    pub(super) fn insert(&mut self, record: Arc<T>) -> Option<Arc<T>> {
         let (previous, split) = insert(&mut self.root, record);
         if let Some(right) = split {
             let left = std::mem::take(&mut self.root);
@@ -161,7 +187,7 @@ impl Objects {
     }
 
     /// Removes the object with this key.
-    pub(super) fn remove(&mut self, key: &Key) -> Option<Arc<Record>> {
+    pub(super) fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
         // Avoid copying nodes for a key that does not exist.
         self.get(key)?;
         let previous = remove(&mut self.root, key)?;
@@ -175,7 +201,7 @@ impl Objects {
     }
 
     /// All objects, in key order.
-    pub(super) fn iter(&self) -> Iter<'_> {
+    pub(super) fn iter(&self) -> Iter<'_, T> {
         self.iter_from(Bound::Unbounded)
     }
 
@@ -183,13 +209,13 @@ impl Objects {
     pub(super) fn range<'a>(
         &'a self,
         range: (Bound<Key>, Bound<Key>),
-    ) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
+    ) -> impl Iterator<Item = &'a Arc<T>> + use<'a, T> {
         let rest = self.iter_from(range.start_bound());
         let end = range.1;
-        rest.take_while(move |record| (Bound::Unbounded, end.as_ref()).contains(&record.key))
+        rest.take_while(move |record| (Bound::Unbounded, end.as_ref()).contains(record.key()))
     }
 
-    fn iter_from(&self, start: Bound<&Key>) -> Iter<'_> {
+    fn iter_from(&self, start: Bound<&Key>) -> Iter<'_, T> {
         let mut iter = Iter { ancestors: Vec::new(), leaf: [].iter() };
         iter.descend(&self.root, start);
         iter
@@ -240,19 +266,19 @@ fn distribute_evenly<T>(items: Vec<T>, max: usize, node: impl Fn(Vec<T>) -> Chil
 }
 
 /// An iterator over objects in key order.
-pub(super) struct Iter<'a> {
+pub(super) struct Iter<'a, T> {
     /// The remaining children of each ancestor of the leaf.
-    ancestors: Vec<slice::Iter<'a, Child>>,
-    leaf: slice::Iter<'a, Entry>,
+    ancestors: Vec<slice::Iter<'a, Child<T>>>,
+    leaf: slice::Iter<'a, Entry<T>>,
 }
 
-impl<'a> Iter<'a> {
-    fn descend(&mut self, mut node: &'a Node, start: Bound<&Key>) {
+impl<'a, T: Keyed> Iter<'a, T> {
+    fn descend(&mut self, mut node: &'a Node<T>, start: Bound<&Key>) {
         loop {
             match node {
                 Node::Leaf(entries) => {
                     let is_before =
-                        |entry: &Entry| !(start, Bound::Unbounded).contains(&entry.record.key);
+                        |entry: &Entry<T>| !(start, Bound::Unbounded).contains(entry.record.key());
                     self.leaf = entries[entries.partition_point(is_before)..].iter();
                     return;
                 }
@@ -269,8 +295,8 @@ impl<'a> Iter<'a> {
     }
 }
 
-impl<'a> Iterator for Iter<'a> {
-    type Item = &'a Arc<Record>;
+impl<'a, T: Keyed> Iterator for Iter<'a, T> {
+    type Item = &'a Arc<T>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -285,30 +311,30 @@ impl<'a> Iterator for Iter<'a> {
     }
 }
 
-fn find(entries: &[Entry], key: &Key) -> Option<usize> {
+fn find<T: Keyed>(entries: &[Entry<T>], key: &Key) -> Option<usize> {
     let hash = HASHER.hash_one(key);
-    entries.iter().position(|entry| entry.hash == hash && entry.record.key == *key)
+    entries.iter().position(|entry| entry.hash == hash && entry.record.key() == key)
 }
 
 /// The index of the child that would contain the key.
-fn child_index(children: &[Child], key: &Key) -> usize {
+fn child_index<T>(children: &[Child<T>], key: &Key) -> usize {
     children.partition_point(|child| child.lower_bound.is_at_most(key)).saturating_sub(1)
 }
 
 /// Inserts into a subtree. Returns the replaced record, and the upper half of the node if it was
 /// split.
-fn insert(node: &mut Arc<Node>, record: Arc<Record>) -> (Option<Arc<Record>>, Option<Child>) {
+fn insert<T: Keyed>(node: &mut Arc<Node<T>>, record: Arc<T>) -> (Option<Arc<T>>, Option<Child<T>>) {
     match Arc::make_mut(node) {
-        Node::Leaf(entries) => match find(entries, &record.key) {
+        Node::Leaf(entries) => match find(entries, record.key()) {
             Some(index) => (Some(std::mem::replace(&mut entries[index].record, record)), None),
             None => {
-                let index = entries.partition_point(|entry| entry.record.key < record.key);
+                let index = entries.partition_point(|entry| entry.record.key() < record.key());
                 entries.insert(index, Entry::new(record));
                 (None, split_leaf(entries, index))
             }
         },
         Node::Inner(children) => {
-            let index = child_index(children, &record.key);
+            let index = child_index(children, record.key());
             let (previous, split) = insert(&mut children[index].node, record);
             let split = split.and_then(|right| {
                 children.insert(index + 1, right);
@@ -321,7 +347,7 @@ fn insert(node: &mut Arc<Node>, record: Arc<Record>) -> (Option<Arc<Record>>, Op
 
 /// Splits an overfull leaf. Inserts in ascending or descending order, as at startup, leave full
 /// leaves.
-fn split_leaf(entries: &mut Vec<Entry>, inserted: usize) -> Option<Child> {
+fn split_leaf<T: Keyed>(entries: &mut Vec<Entry<T>>, inserted: usize) -> Option<Child<T>> {
     let index = match inserted {
         0 => 1,
         LEAF_MAX => LEAF_MAX,
@@ -332,7 +358,7 @@ fn split_leaf(entries: &mut Vec<Entry>, inserted: usize) -> Option<Child> {
 
 /// Splits an overfull inner node. Each part keeps several children, so that a leaf that becomes
 /// empty always has a sibling.
-fn split_inner(children: &mut Vec<Child>, inserted: usize) -> Option<Child> {
+fn split_inner<T>(children: &mut Vec<Child<T>>, inserted: usize) -> Option<Child<T>> {
     let index = match inserted {
         // The first child was split.
         1 => INNER_MAX / 4,
@@ -349,18 +375,18 @@ fn split_off_upper<T>(items: &mut Vec<T>, index: usize, max: usize) -> Vec<T> {
     upper
 }
 
-fn leaf(entries: Vec<Entry>) -> Child {
+fn leaf<T: Keyed>(entries: Vec<Entry<T>>) -> Child<T> {
     Child {
-        lower_bound: Boundary::new(&entries[0].record.key),
+        lower_bound: Boundary::new(entries[0].record.key()),
         node: Arc::new(Node::Leaf(entries)),
     }
 }
 
-fn inner(children: Vec<Child>) -> Child {
+fn inner<T>(children: Vec<Child<T>>) -> Child<T> {
     Child { lower_bound: children[0].lower_bound.clone(), node: Arc::new(Node::Inner(children)) }
 }
 
-fn remove(node: &mut Arc<Node>, key: &Key) -> Option<Arc<Record>> {
+fn remove<T: Keyed>(node: &mut Arc<Node<T>>, key: &Key) -> Option<Arc<T>> {
     match Arc::make_mut(node) {
         Node::Leaf(entries) => find(entries, key).map(|index| entries.remove(index).record),
         Node::Inner(children) => {
@@ -378,7 +404,7 @@ fn remove(node: &mut Arc<Node>, key: &Key) -> Option<Arc<Record>> {
     }
 }
 
-impl Node {
+impl<T: Keyed> Node<T> {
     fn is_small(&self) -> bool {
         match self {
             Self::Leaf(entries) => entries.len() < LEAF_MAX / 4,
@@ -388,7 +414,7 @@ impl Node {
 }
 
 /// Merges the right node into the left one. Returns a new right node if the result is too large.
-fn join(left: &mut Arc<Node>, right: &Node) -> Option<Child> {
+fn join<T: Keyed>(left: &mut Arc<Node<T>>, right: &Node<T>) -> Option<Child<T>> {
     match (Arc::make_mut(left), right) {
         (Node::Leaf(entries), Node::Leaf(right_entries)) => {
             entries.extend(right_entries.iter().cloned());

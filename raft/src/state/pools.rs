@@ -47,7 +47,8 @@ fn pods_with_pool_label<'r>(
 ) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
     let keys = registry.indexes().with_label(Kind::Pod, POOL_LABEL, &pool.name);
     let namespace = pool.namespace.clone();
-    let keys = keys.into_iter().flatten().filter(move |key| key.namespace == namespace);
+    let keys =
+        keys.into_iter().flat_map(|keys| keys.iter()).filter(move |key| key.namespace == namespace);
     keys.filter_map(move |key| registry.get(key))
 }
 
@@ -59,7 +60,7 @@ pub fn pods_of_template<'r>(
 ) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
     let keys = registry.indexes().with_label(Kind::Pod, TEMPLATE_LABEL, hash);
     keys.into_iter()
-        .flatten()
+        .flat_map(|keys| keys.iter())
         .filter_map(move |key| registry.get(key))
         .filter(move |pod| is_owned_by(pod, &pool.metadata().uid))
 }

@@ -257,7 +257,7 @@ impl Registry {
         &self,
         node: &NodeName,
         range: (Bound<Key>, Bound<Key>),
-    ) -> impl Iterator<Item = (&Key, &Arc<Record>)> + use<'_> {
+    ) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
         self.pods.get(node).into_iter().flat_map(move |entry| entry.pods.range(range.clone()))
     }
 
@@ -267,7 +267,7 @@ impl Registry {
 
     /// Pods bound to a node, in key order.
     pub fn pods_on_node(&self, node: &NodeName) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
-        self.pods.get(node).into_iter().flat_map(|entry| entry.pods.values())
+        self.pods.get(node).into_iter().flat_map(|entry| entry.pods.iter())
     }
 
     /// The names of the nodes to which a pod or claim is bound, whether or not the nodes exist.
@@ -280,12 +280,12 @@ impl Registry {
         &self,
         node: &NodeName,
     ) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
-        self.pods.get(node).into_iter().flat_map(|entry| entry.anti_affine.values())
+        self.pods.get(node).into_iter().flat_map(|entry| entry.anti_affine.iter())
     }
 
     /// The pods whose required anti-affinity has a topology domain larger than one node.
     pub(super) fn wide_anti_affine_pods(&self) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
-        self.pods.wide_anti_affine().values()
+        self.pods.wide_anti_affine().iter()
     }
 
     /// The resources that the node's non-terminated pods use.

@@ -70,9 +70,7 @@ impl Registry {
                 )
             }
             Source::Node(node) => Box::new(
-                self.pods_on_node_in(&node, range)
-                    .take_while(move |(key, _)| is_in_scope(key))
-                    .map(|(_, record)| record),
+                self.pods_on_node_in(&node, range).take_while(move |pod| is_in_scope(&pod.key)),
             ),
             Source::Keys(sets) => {
                 let keys =
@@ -151,7 +149,7 @@ impl Registry {
 }
 
 fn size(sets: &[&Keys]) -> usize {
-    sets.iter().map(|keys| keys.size()).sum()
+    sets.iter().map(|keys| keys.len()).sum()
 }
 
 /// Merges several ascending sequences.
