@@ -321,6 +321,7 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         providers: providers.clone(),
         images: images.clone(),
         networks: networks.clone(),
+        address_list: Default::default(),
         clock: Arc::clone(&start.clock),
         identity: AgentIdentity {
             state_id: start.state.id().to_owned(),

@@ -14,6 +14,9 @@ pub const PODS: Prefix = Prefix { first: Ipv4Addr::new(10, 208, 0, 0), bits: 12 
 pub const BITS_OF_NODE: u8 = 22;
 /// The maximum number of pod ranges of one node. The addresses in use must fit into its status.
 pub const RANGES_PER_NODE_MAX: usize = 4;
+/// From this many listed pod addresses on, a node rewrites the list in its status only now and then,
+/// and the servers take the changes from the pods. Agents of all releases must agree on it.
+pub const DENSE_NODE_ADDRESSES: usize = 32;
 /// The first and last port of the node port range.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 

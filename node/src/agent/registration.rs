@@ -1,6 +1,7 @@
 //! Maintains the Node object: creates it, claims it for this agent, and updates its status when the
 //! machine changes.
 
+pub mod address_list;
 pub mod claim;
 pub(crate) mod images;
 pub(crate) mod node_address;
@@ -33,6 +34,7 @@ use crate::{
     agent::{
         providers::Providers,
         registration::{
+            address_list::AddressList,
             claim::{AgentIdentity, ClaimStatus},
             own_node::OwnNode,
         },
@@ -79,6 +81,8 @@ pub struct Registration {
     pub images: Images,
     /// The pod networks, whose addresses are reported.
     pub networks: Networks,
+    /// Limits how often those addresses are reported.
+    pub address_list: AddressList,
     /// The clock, which also provides jitter.
     pub clock: Arc<dyn Clock>,
     /// The identity of this agent.
@@ -215,6 +219,15 @@ impl Registration {
         let uid =
             Uid::from(current.metadata().map(|metadata| metadata.uid.clone()).unwrap_or_default());
         let mut status = merge(self.status(claim), current.status.as_ref());
+        let in_use = address_list::count(&status.pod_addresses);
+        // If the write fails, the list stays due.
+        let mut list = std::mem::take(&mut self.address_list);
+        if let Some(stored) = &current.status
+            && !address_list::has_changed_namespace(&stored.pod_addresses, &status.pod_addresses)
+            && !list.is_due(&stored.pod_addresses, in_use, self.clock.monotonic())
+        {
+            status.pod_addresses.clone_from(&stored.pod_addresses);
+        }
         let now_seconds = i64::try_from(self.clock.unix_millis() / 1_000).unwrap_or(i64::MAX);
         pressure::write_conditions(&mut status.conditions, &self.pressures, now_seconds);
         images::write_condition(
@@ -227,6 +240,7 @@ impl Registration {
             current.status = Some(status);
             current = self.client.api::<v1::Node>("").update_status(current).await?;
         }
+        self.address_list = list;
         *cached = Some(current);
         self.claim = Some((claim, incarnation));
         Ok(uid)

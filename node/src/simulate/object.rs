@@ -13,6 +13,7 @@ use super::{SimulationContext, addresses::Addresses, pods};
 use crate::{
     agent::registration::{
         self, RESYNC_INTERVAL,
+        address_list::AddressList,
         claim::{self, AgentIdentity, ClaimStatus},
         own_node::OwnNode,
     },
@@ -27,6 +28,7 @@ pub(super) struct Registration<'a> {
     host_ip: &'a str,
     /// Notifies its receivers when pods gain or lose addresses.
     addresses: &'a watch::Sender<Addresses>,
+    address_list: AddressList,
     claim: Option<u64>,
     own_node: OwnNode,
 }
@@ -40,7 +42,8 @@ impl<'a> Registration<'a> {
         addresses: &'a watch::Sender<Addresses>,
     ) -> Self {
         let own_node = OwnNode::new(client, &config.name);
-        Self { client, config, context, host_ip, addresses, claim: None, own_node }
+        let address_list = AddressList::default();
+        Self { client, config, context, host_ip, addresses, address_list, claim: None, own_node }
     }
 
     /// Keeps the object up to date until another agent takes over the node. A deleted object is
@@ -102,18 +105,22 @@ impl<'a> Registration<'a> {
         Ok(uid)
     }
 
-    fn status(&self, node: &Node, identity: AgentIdentity, claim: u64) -> NodeStatus {
+    fn status(&mut self, node: &Node, identity: AgentIdentity, claim: u64) -> NodeStatus {
         let ranges = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
         self.addresses.send_if_modified(|addresses| {
             addresses.ranges = ranges.clone().filter_map(|text| text.parse().ok()).collect();
             false
         });
         let previous = node.status.clone().unwrap_or_default();
+        let in_use = self.addresses.borrow().count();
+        let now = self.context.clock.monotonic();
         let pod_addresses = match self.claim {
-            Some(_) => self.addresses.borrow().in_use(),
+            Some(_) if self.address_list.is_due(&previous.pod_addresses, in_use, now) => {
+                self.addresses.borrow().in_use()
+            }
             // A real agent reads its pods' addresses from disk at startup. A simulated node knows
             // them only after listing its pods.
-            None => previous.pod_addresses,
+            _ => previous.pod_addresses,
         };
         let AgentIdentity { state_id, boot_id } = identity;
         NodeStatus {

@@ -1,7 +1,7 @@
 //! A summary of a pod that can be read without decoding it. It is derived from the object and not
 //! stored.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use boss_proto::{
     extended_resources, hibernation,
@@ -76,6 +76,8 @@ pub struct PodSummary {
     pub lacks_provider: bool,
     /// Whether `status.podIp` is set.
     pub has_address: bool,
+    /// `status.podIp`, while a container is running.
+    pub running_address: Option<Ipv4Addr>,
     /// Whether it uses its node's network.
     pub has_host_network: bool,
     /// Whether it needs an address from its node's pod CIDR.
@@ -166,6 +168,7 @@ impl PodSummary {
                     && status.runtime_ready_at.is_none()
             }),
             has_address: status.is_some_and(|status| !status.pod_ip.is_empty()),
+            running_address: running_address(pod),
             has_host_network: network
                 .is_some_and(|network| network.mode == NetworkMode::Host.as_str()),
             has_own_network: network
@@ -195,6 +198,13 @@ impl PodSummary {
                 .map(ResourceAmounts::requested),
         })
     }
+}
+
+fn running_address(pod: &Pod) -> Option<Ipv4Addr> {
+    let status = pod.status.as_ref().filter(|_| !PodPhase::of(pod).is_terminal())?;
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses);
+    let mut states = containers.flat_map(|container| &container.state);
+    status.pod_ip.parse().ok().filter(|_| states.any(|state| state.running.is_some()))
 }
 
 /// Labels in one allocation, a tenth of the size of a map. A NUL, which no label contains, follows each key and each value.

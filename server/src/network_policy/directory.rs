@@ -1,6 +1,7 @@
 //! The node directory for the pod network: each node's pod CIDR and addresses, and the addresses of
 //! its pods by namespace. It is encoded once for the streams of all nodes. Pure.
 
+mod dense;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -11,16 +12,22 @@ use std::{
 };
 
 use boss_proto::{
-    ids::Revision,
+    ids::{NodeName, Revision},
     key::Key,
     kind::Kind,
-    prefix::Prefix,
+    prefix::{DENSE_NODE_ADDRESSES, Prefix},
     v1::{NetworkEncryption, Node, PeerNode, PeerPods, PeerTable, PeersUpdate},
 };
-use boss_raft::state::View;
+use boss_raft::state::{Event, EventKind, View};
 
-use self::table::{Cursor, Table};
-use crate::admission::network_encryption;
+use self::{
+    dense::DenseNode,
+    table::{Cursor, Table},
+};
+use crate::{admission::network_encryption, controllers::maintenance::pod_addresses::pod_cidrs};
+
+/// The pod addresses of one node by namespace, in ascending order.
+type Addresses = BTreeMap<String, Vec<Ipv4Addr>>;
 
 /// The number of namespaces that a node stays subscribed to after their last pod on it was deleted,
 /// because another pod often follows soon.
@@ -31,6 +38,9 @@ const IDLE_NAMESPACES_MAX: usize = 64;
 pub(super) struct Directory {
     revision: Option<Revision>,
     members: HashMap<String, Member>,
+    dense_nodes: HashMap<NodeName, DenseNode>,
+    /// The dense nodes whose pods have changed since [`Directory::publish`].
+    unpublished: BTreeSet<NodeName>,
     last_id: u32,
     nodes: Table,
     namespaces: HashMap<String, Table>,
@@ -67,6 +77,11 @@ impl Directory {
         let names: BTreeSet<String> = match self.revision {
             Some(last) if last >= view.revision() => return,
             Some(last) if last >= view.history().floor() => {
+                if self.has_dense_nodes() {
+                    for event in view.history().of_kind_after(Kind::Pod, last) {
+                        self.count_pod(event);
+                    }
+                }
                 let events = view.history().of_kind_after(Kind::Node, last);
                 events.map(|event| event.key().name.clone()).collect()
             }
@@ -82,12 +97,55 @@ impl Directory {
         }
         for name in names {
             let record = view.get(&Key::cluster(Kind::Node, &*name));
-            self.set(name, record.and_then(|record| record.node()));
+            let node = record.and_then(|record| record.node());
+            let pods = self.read_addresses(NodeName::new(&*name), node, view);
+            self.set(name, node, pods);
         }
     }
 
-    fn set(&mut self, name: String, node: Option<&Node>) {
-        let (id, old_namespaces) = match self.members.remove(&name) {
+    pub(super) fn has_dense_nodes(&self) -> bool {
+        !self.dense_nodes.is_empty()
+    }
+
+    /// Puts the changes of pods on dense nodes into the tables.
+    pub(super) fn publish(&mut self) {
+        for name in std::mem::take(&mut self.unpublished) {
+            if let Some(pods) = self.dense_nodes.get(&name).map(DenseNode::addresses) {
+                self.set_pods(name.as_str(), pods);
+            }
+        }
+    }
+
+    fn count_pod(&mut self, event: &Event) {
+        let current = Some(&event.record).filter(|_| event.kind != EventKind::Deleted);
+        for (pod, change) in [(event.previous.as_ref(), -1), (current, 1)] {
+            if let Some(pod) = pod
+                && let Some(name) = pod.pod_summary().and_then(|pod| pod.node.as_ref())
+                && self.dense_nodes.get_mut(name).is_some_and(|node| node.count(pod, change))
+            {
+                self.unpublished.insert(name.clone());
+            }
+        }
+    }
+
+    /// Returns the addresses of a node that has changed, and follows its pods if it is dense.
+    fn read_addresses(&mut self, name: NodeName, node: Option<&Node>, view: &View) -> Addresses {
+        self.dense_nodes.remove(&name);
+        let Some(node) = node else { return Addresses::new() };
+        let listed = pod_addresses_of(node);
+        let lists = node.status.iter().flat_map(|status| &status.pod_addresses);
+        if lists.map(|list| list.ips.len()).sum::<usize>() < DENSE_NODE_ADDRESSES {
+            return listed;
+        }
+        let mut dense = DenseNode::new(pod_cidrs(node), listed);
+        for pod in view.pods_on_node(&name) {
+            dense.count(pod, 1);
+        }
+        self.dense_nodes.entry(name).or_insert(dense).addresses()
+    }
+
+    fn set(&mut self, name: String, node: Option<&Node>, pods: Addresses) {
+        let (id, namespaces) = match self.members.remove(&name) {
             Some(member) => (member.id, member.namespaces),
             None if node.is_none() => return,
             None => {
@@ -103,8 +161,19 @@ impl Directory {
                 self.nodes.remove(id, &PeerNode { id, ..PeerNode::default() }, &mut self.version)
             }
         }
-        let pods = node.map(pod_addresses_of).unwrap_or_default();
-        for namespace in old_namespaces.iter().filter(|namespace| !pods.contains_key(*namespace)) {
+        let has_pod_cidr = pod_cidr.is_some();
+        self.members.insert(name.clone(), Member { id, has_pod_cidr, namespaces });
+        self.set_pods(&name, pods);
+        if node.is_none() {
+            self.members.remove(&name);
+        }
+    }
+
+    fn set_pods(&mut self, name: &str, pods: Addresses) {
+        let Some(member) = self.members.get_mut(name) else { return };
+        let id = member.id;
+        for namespace in member.namespaces.iter().filter(|namespace| !pods.contains_key(*namespace))
+        {
             let Some(table) = self.namespaces.get_mut(namespace) else { continue };
             table.remove(id, &PeerPods { id, runs: Vec::new() }, &mut self.version);
             if table.is_empty() {
@@ -115,11 +184,7 @@ impl Directory {
             let table = self.namespaces.entry(namespace.clone()).or_default();
             table.put(id, &PeerPods { id, runs: encode_runs(addresses) }, &mut self.version);
         }
-        if node.is_some() {
-            let has_pod_cidr = pod_cidr.is_some();
-            let namespaces = pods.into_keys().collect();
-            self.members.insert(name, Member { id, has_pod_cidr, namespaces });
-        }
+        member.namespaces = pods.into_keys().collect();
     }
 
     /// Returns everything that the node has not been sent yet, if anything. `needed` lists the
@@ -195,20 +260,24 @@ fn node_row(id: u32, node: &Node, pod_cidr: Option<Prefix>) -> PeerNode {
 }
 
 /// Returns a node's pod addresses by namespace. Addresses outside the node's own range are ignored.
-fn pod_addresses_of(node: &Node) -> BTreeMap<String, BTreeSet<Ipv4Addr>> {
-    let ranges = crate::controllers::maintenance::pod_addresses::pod_cidrs(node);
-    let mut pods = BTreeMap::<String, BTreeSet<Ipv4Addr>>::new();
+fn pod_addresses_of(node: &Node) -> Addresses {
+    let ranges = pod_cidrs(node);
+    let mut pods = Addresses::new();
     for listed in node.status.iter().flat_map(|status| &status.pod_addresses) {
         let addresses = listed.ips.iter().filter_map(|text| text.parse::<Ipv4Addr>().ok());
         let own = addresses.filter(|address| ranges.iter().any(|range| range.contains(*address)));
         pods.entry(listed.namespace.clone()).or_default().extend(own);
     }
-    pods.retain(|_, addresses| !addresses.is_empty());
+    pods.retain(|_, addresses| {
+        addresses.sort_unstable();
+        addresses.dedup();
+        !addresses.is_empty()
+    });
     pods
 }
 
 /// Run-length encodes addresses, as described at `PeerPods.runs`.
-fn encode_runs(addresses: &BTreeSet<Ipv4Addr>) -> Vec<u32> {
+fn encode_runs(addresses: &[Ipv4Addr]) -> Vec<u32> {
     let mut runs = Vec::new();
     let mut end = 0;
     for address in addresses.iter().map(|address| address.to_bits()) {

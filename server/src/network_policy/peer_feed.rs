@@ -25,6 +25,9 @@ const MESSAGE_BYTES: usize = 192 << 10;
 const FREE_STREAMS: usize = 32;
 /// The maximum pause for a node without a pod CIDR, because its first pod waits for the CIDR.
 const PAUSE_WITHOUT_CIDR_MAX: Duration = Duration::from_secs(1);
+/// How long changes of pods on dense nodes are batched, because each update makes the agents
+/// rewrite their rules.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The directory of one server, kept up to date with the registry.
 pub(super) struct SharedDirectory {
@@ -51,11 +54,17 @@ impl SharedDirectory {
     }
 
     async fn watch_nodes(&self, handle: &Handle) {
+        let mut publish_at = Instant::now();
         loop {
-            let revision = {
+            let (revision, has_dense_nodes) = {
                 let view = handle.view();
-                drop(self.lock_at(&view));
-                view.revision()
+                let mut directory = self.lock_at(&view);
+                if publish_at <= Instant::now() {
+                    publish_at = Instant::now() + PUBLISH_INTERVAL;
+                    directory.publish();
+                    self.announce(&directory);
+                }
+                (view.revision(), directory.has_dense_nodes())
             };
             let mut nodes = handle.watch(WatchFilter::in_kind(Kind::Node), revision);
             // The system namespace has the setting for encryption.
@@ -63,6 +72,7 @@ impl SharedDirectory {
             let changed = tokio::select! {
                 changed = nodes.next() => changed.map(drop),
                 changed = namespaces.next() => changed.map(drop),
+                () = tokio::time::sleep_until(publish_at), if has_dense_nodes => Ok(()),
             };
             if changed == Err(WatchError::Closed) {
                 return;
@@ -75,9 +85,13 @@ impl SharedDirectory {
     fn lock_at(&self, view: &View) -> MutexGuard<'_, Directory> {
         let mut directory = self.directory.lock().unwrap_or_else(PoisonError::into_inner);
         directory.advance(view);
+        self.announce(&directory);
+        directory
+    }
+
+    fn announce(&self, directory: &Directory) {
         let current = directory.version();
         self.version.send_if_modified(|version| std::mem::replace(version, current) != current);
-        directory
     }
 }
 

@@ -74,7 +74,7 @@ fn address(endpoint: Endpoint) -> Ipv4Addr {
     endpoint.map_or(OUTSIDE, |index| Ipv4Addr::new(10, 208, 0, u8::try_from(index).unwrap() + 2))
 }
 
-fn object(kind: &str, namespace: &str, name: &str, mut rest: Value) -> Object {
+pub(super) fn object(kind: &str, namespace: &str, name: &str, mut rest: Value) -> Object {
     rest["apiVersion"] = "boss.dev/v1".into();
     rest["kind"] = kind.into();
     rest["metadata"]["name"] = name.into();

@@ -1,4 +1,4 @@
-//! Tests a node with several pod ranges.
+//! Tests a node with several pod ranges, and one with many pod addresses.
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 use boss_chaos_tests::{
@@ -8,7 +8,7 @@ use boss_chaos_tests::{
     snapshots::{shell, sleeper},
     wait,
 };
-use boss_proto::v1;
+use boss_proto::{prefix::DENSE_NODE_ADDRESSES, v1};
 use bossctl::dev::shell_image::NAME as IMAGE;
 use futures_util::future::join_all;
 use serde_json::json;
@@ -63,4 +63,34 @@ async fn check_added_range() {
     }
     let after = local.pod().await.unwrap().status.unwrap();
     assert_eq!((after.pod_ip, after.attempt), (before.pod_ip, before.attempt));
+}
+
+#[test]
+fn a_new_pod_on_a_dense_node_is_reachable_without_a_write_of_the_node() {
+    if requirements::are_met(&[]) {
+        net::in_new_namespaces(async || Box::pin(check_dense_node()).await).unwrap();
+    }
+}
+
+async fn check_dense_node() {
+    let placement = Placement::Isolated(Isolation::default());
+    let spec = Spec { servers: 1, nodes: 2, placement, ..Spec::default() };
+    let cluster = crate::containers::cluster(spec).await;
+    let client = cluster.client(1);
+    let remote = start(&client, server("remote", "node-2")).await;
+    let pods = (0..DENSE_NODE_ADDRESSES).map(|index| server(&format!("first-{index}"), "node-1"));
+    join_all(pods.map(|pod| start(&client, pod))).await;
+    let listed = async || -> usize {
+        let status = client.api::<v1::Node>("").get("node-1").await.unwrap().status.unwrap();
+        status.pod_addresses.iter().map(|namespace| namespace.ips.len()).sum()
+    };
+    let is_dense = async || wait::holds(listed().await == DENSE_NODE_ADDRESSES, "it lists fewer");
+    cluster.wait("the Node lists all pods", is_dense).await;
+    let added = start(&client, server("added", "node-1")).await;
+    let address = added.pod().await.unwrap().status.unwrap().pod_ip;
+    let script = format!("busybox timeout 2 busybox wget -qO- http://{address}/hostname");
+    let connects =
+        async || wait::holds(shell(&remote, &script).await?.trim() == "added", "another pod");
+    cluster.wait("a pod on another node reaches the new one", connects).await;
+    assert_eq!(listed().await, DENSE_NODE_ADDRESSES);
 }
