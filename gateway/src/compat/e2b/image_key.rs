@@ -47,12 +47,16 @@ pub(super) fn select(
 /// Values such as `avatar` and `cat.png` are valid references too, so one without a tag or digest
 /// needs more evidence.
 fn names_image(key: &str, value: &str) -> bool {
-    let key = key.to_ascii_lowercase();
+    let key = key.to_ascii_lowercase().replace(['_', '-'], "");
+    let stem = ["name", "ref", "uri"].iter().find_map(|suffix| key.strip_suffix(suffix));
+    let stem = stem.unwrap_or(&key);
     let name = value.rsplit('/').next().unwrap_or_default();
     let is_likely = if name.contains(':') {
-        key.ends_with("image")
+        stem.ends_with("image")
     } else {
-        key.rsplit(['/', '.']).next() == Some("image") && !name.contains('.')
+        stem.ends_with("dockerimage")
+            || stem.ends_with("containerimage")
+            || (key.rsplit(['/', '.']).next() == Some("image") && !name.contains('.'))
     };
     is_likely && value.parse::<Reference>().is_ok()
 }
@@ -76,6 +80,10 @@ mod tests {
             (None, "base", "image", Settings::E2B_IMAGE, Some("base")),
             (None, "base", "profile_image", "avatar", Some("base")),
             (None, "base", "task_image", "task:1", None),
+            (None, "base", "image_name", "task:1", None),
+            (None, "base", "image_name", "avatar", Some("base")),
+            (None, "base", "docker_image", "swebench/sweb.eval.task", None),
+            (None, "base", "containerImageRef", "ubuntu", None),
             (None, "other", "image", "task:1", Some("other")),
             (Some(NONE), "base", "image", "task:1", Some("base")),
         ] {
