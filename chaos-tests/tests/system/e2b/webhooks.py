@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import pathlib
+import re
 import ssl
 import subprocess
 import tempfile
@@ -284,6 +285,13 @@ class E2b(Case):
         self.assertEqual(self.call("GET", "sandboxes"), (200, []))
 
 
+def metric(server: int, name: str) -> float:
+    [config] = pathlib.Path(os.environ["RUN_DIR"]).glob(f"*/servers/{server}/server.toml")
+    address = re.findall(r'^http = "(.*)"', config.read_text(), re.MULTILINE)[0]
+    with urllib.request.urlopen(f"http://{address}/metrics") as response:
+        return sum(map(float, re.findall(rf"^{name} (.*)", response.read().decode(), re.MULTILINE)))
+
+
 class Faults(Case):
     def test_every_event_arrives_in_order(self) -> None:
         expected: dict[str, list[str]] = {}
@@ -305,13 +313,13 @@ class Faults(Case):
         self.wait_for_backlog(750)
         self.assertLess(next(refused), 200 + 20 * (time.monotonic() - started), "retries are not paced")
         bossctl("cluster", "compact")
+        wait(lambda: all(metric(server, "boss_raft_log_purged_index") for server in (1, 2)))
         ask("start", 3)
+        wait(lambda: metric(3, "boss_raft_snapshots_installed_total"))
         bossctl("cluster", "transfer-leader", "3")
         attempts = itertools.count()
         self.receiver.status = lambda _: 503 if next(attempts) % 20 == 0 else 200
         wait(lambda: len(self.receiver.accepted) > 200, self.status)
-        files = list(pathlib.Path(os.environ["RUN_DIR"]).glob("*/servers/3/data/lifecycle/*"))
-        self.assertGreater(len(files), 2, "server 3 has filled no gap")
         for _ in range(3):
             burst(25)
             ask("kill-leader")

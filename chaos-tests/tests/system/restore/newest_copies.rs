@@ -21,7 +21,7 @@ use nix::{
 use super::{replace_servers, restore_alongside, switch_to_restored};
 use crate::{
     containers,
-    hibernation::{assert_continues, assert_fails, cluster, start},
+    hibernation::{assert_continues, cluster, start},
     snapshots::apply,
 };
 
@@ -146,8 +146,13 @@ async fn a_pod_with_scheduled_snapshots_keeps_its_files_or_gets_them_back() {
     assert_eq!(run(&cluster, "exec box -- cat /work").await, "precious\n");
 
     run(&cluster, &format!("run -d --name other {BOX} sleep 600")).await;
-    let names = run(&cluster, "get storagesnapshots -o name").await;
-    let name = names.lines().next().and_then(|line| line.rsplit('/').next()).unwrap_or_default();
-    let line = format!("snapshot restore other {name}");
-    assert_fails(&Bossctl::of(&cluster), &line, "not a snapshot of this sandbox").await;
+    // The schedule may prune a snapshot between the two commands.
+    let is_refused = async || {
+        let names = run(&cluster, "get storagesnapshots -o name").await;
+        let name = names.trim().rsplit('/').next().unwrap_or_default();
+        let output = Bossctl::of(&cluster).run(&["snapshot", "restore", "other", name]).await;
+        assert_ne!(output.code, 0, "another pod has restored {name}");
+        wait::holds(output.stderr.contains("not a snapshot of this sandbox"), output.stderr)
+    };
+    cluster.wait("another pod cannot restore the snapshot", is_refused).await;
 }
