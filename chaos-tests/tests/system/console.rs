@@ -84,36 +84,41 @@ fn users_take_the_actions_that_their_roles_allow() {
     in_network_namespace(async || run_test_file("actions.ts", &Box::pin(start(1)).await).await);
 }
 
-#[test]
-fn an_open_page_survives_a_leader_failover() {
-    in_network_namespace(async || run_test_file("failover.ts", &Box::pin(start(3)).await).await);
-}
-
-#[test]
-fn an_oidc_login_redirects_back_to_the_page() {
-    in_network_namespace(async || {
-        // Bring up loopback, which the identity provider and the server share.
-        let _network =
-            Network::create(&env::temp_dir(), &[], &[]).await.expect("the network can be created");
-        let provider = IdentityProvider::start().await.expect("a port is free");
-        let cluster = Cluster::prepare(Spec { servers: 1, nodes: 0, ..Spec::default() });
-        provider.configure(&cluster).expect("the directory is writable");
-        run_test_file("provider.ts", &Box::pin(cluster.bring_up()).await).await;
-    });
-}
-
-#[test]
-fn objects_are_edited_selected_and_restarted_and_their_logs_are_merged() {
-    in_network_namespace(async || run_test_file("editing.ts", &Box::pin(start(1)).await).await);
-}
-
-#[test]
-fn administrators_and_tenants_manage_configuration_images_and_tokens() {
-    in_network_namespace(async || run_test_file("resources.ts", &Box::pin(start(1)).await).await);
-}
-
 mod long {
-    use super::{in_network_namespace, run_test_file, start};
+    use super::*;
+
+    #[test]
+    fn an_open_page_survives_a_leader_failover() {
+        in_network_namespace(async || {
+            run_test_file("failover.ts", &Box::pin(start(3)).await).await
+        });
+    }
+
+    #[test]
+    fn an_oidc_login_redirects_back_to_the_page() {
+        in_network_namespace(async || {
+            // Bring up loopback, which the identity provider and the server share.
+            let _network = Network::create(&env::temp_dir(), &[], &[])
+                .await
+                .expect("the network can be created");
+            let provider = IdentityProvider::start().await.expect("a port is free");
+            let cluster = Cluster::prepare(Spec { servers: 1, nodes: 0, ..Spec::default() });
+            provider.configure(&cluster).expect("the directory is writable");
+            run_test_file("provider.ts", &Box::pin(cluster.bring_up()).await).await;
+        });
+    }
+
+    #[test]
+    fn objects_are_edited_selected_and_restarted_and_their_logs_are_merged() {
+        in_network_namespace(async || run_test_file("editing.ts", &Box::pin(start(1)).await).await);
+    }
+
+    #[test]
+    fn administrators_and_tenants_manage_configuration_images_and_tokens() {
+        in_network_namespace(async || {
+            run_test_file("resources.ts", &Box::pin(start(1)).await).await
+        });
+    }
 
     #[test]
     fn the_screen_tab_shows_and_controls_a_desktop() {

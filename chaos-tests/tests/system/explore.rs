@@ -9,11 +9,15 @@ use boss_chaos_tests::{
 };
 
 #[test]
-fn random_operations_of_fixed_seeds_keep_every_guarantee() {
+fn random_operations_of_a_fixed_seed_keep_every_guarantee() {
+    run_seeds(&[1]);
+}
+
+fn run_seeds(seeds: &[u64]) {
     if let Some(reason) = explore::unsupported_reason() {
         return skip::missing(reason);
     }
-    for seed in [1, 2, 3] {
+    for &seed in seeds {
         let report = run_dir::root().join("reports").join(format!("explore-seed-{seed}"));
         let outcome =
             explore::run(Plan::Random { seed, steps: 10, without: &[], microvms: false }, &report);

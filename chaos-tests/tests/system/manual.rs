@@ -120,13 +120,24 @@ async fn run_steps(
 
 /// A test for each group of pages with commands, and one that fails when such a page is in no group.
 macro_rules! pages {
-    ($($test:ident: $($page:literal)&+,)+) => {
+    ($($test:ident: $($page:literal)&+,)+ ; long: $($long_test:ident: $($long_page:literal)&+,)+) => {
         $(
             #[test]
             fn $test() {
                 run_pages(&[$($page),+]);
             }
         )+
+
+        mod guides {
+            mod long {
+                $(
+                    #[test]
+                    fn $long_test() {
+                        crate::manual::run_pages(&[$($long_page),+]);
+                    }
+                )+
+            }
+        }
 
         #[test]
         fn every_page_with_commands_is_tested() {
@@ -138,33 +149,34 @@ macro_rules! pages {
                 .filter(|name| !long::PAGES.contains(&name.as_str()))
                 .filter(|name| !page::steps(&read_page(name)).is_empty())
                 .collect();
-            let tested: BTreeSet<String> = [$($($page),+),+].map(str::to_owned).into();
+            let tested: BTreeSet<String> =
+                [$($($page,)+)+ $($($long_page,)+)+].map(str::to_owned).into();
             assert_eq!(with_commands, tested);
         }
     };
 }
 
 pages! {
-    a_first_cluster_is_created_on_three_machines: "get-started/first-cluster",
+    commands_are_run_and_files_are_used: "sandboxes/commands-and-files",
+    binaries_are_installed_and_removed: "get-started/install",
+    pods_are_run_and_inspected: "get-started/first-cluster" & "workloads/pods" & "workloads/manifests"
+        & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases"
+        & "workloads/custom-resources",
+    sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",
+    pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",
+    ; long:
     all_machines_are_created_from_prepared_files: "operate/cluster-init",
     users_get_access_and_permissions: "operate/access-control",
     the_audit_log_is_searched_and_verified: "operate/audit-log",
     the_registry_is_saved_every_hour_and_restored: "operate/backup-and-restore",
     certificates_are_renewed_revoked_and_replaced: "operate/certificates",
-    commands_are_run_and_files_are_used: "sandboxes/commands-and-files",
-    binaries_are_installed_and_removed: "get-started/install",
     machines_are_added_replaced_and_removed: "operate/servers-and-nodes",
     a_cluster_is_upgraded_machine_by_machine: "operations",
     images_are_built: "workloads/builds",
     pods_are_reached_by_name: "workloads/services",
-    pods_are_run_and_inspected: "workloads/pods" & "workloads/manifests"
-        & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases"
-        & "workloads/custom-resources",
     sandboxes_are_claimed_from_a_pool: "sandboxes/warm-pools",
     policies_and_quotas_are_enforced: "operate/policies" & "operate/usage" & "operate/disk-space" & "sandboxes/history",
-    sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",
     secrets_are_stored_and_resealed: "operate/secrets",
-    pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",
     files_are_stored_copied_and_moved: "workloads/storage",
     claims_are_saved_restored_and_cloned: "workloads/volume-snapshots",
     problems_are_diagnosed: "operate/troubleshooting" & "operate/profiling",

@@ -13,15 +13,22 @@ fn simulate(seed: u64) -> String {
 }
 
 #[test]
-fn all_guarantees_hold_under_faults_and_the_history_is_determined_by_the_seed() {
-    let hashes = simulate(2);
-    assert_eq!(simulate(2), hashes);
-    assert_ne!(simulate(1), hashes);
+fn all_guarantees_hold_under_faults() {
+    simulate(2);
 }
 
 mod long {
+    use super::simulate;
+
+    #[test]
+    fn the_history_is_determined_by_the_seed() {
+        let hashes = simulate(2);
+        assert_eq!(simulate(2), hashes);
+        assert_ne!(simulate(1), hashes);
+    }
+
     #[test]
     fn all_guarantees_hold_with_five_servers_and_a_joining_one() {
-        super::simulate(3);
+        simulate(3);
     }
 }

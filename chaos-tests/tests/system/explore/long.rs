@@ -18,6 +18,11 @@ fn replay(name: &str, steps: &str) {
 }
 
 #[test]
+fn random_operations_of_more_fixed_seeds_keep_every_guarantee() {
+    super::run_seeds(&[2, 3]);
+}
+
+#[test]
 fn a_stopped_pod_has_its_files_on_a_node_where_it_has_not_run() {
     replay(
         "imported-files",
