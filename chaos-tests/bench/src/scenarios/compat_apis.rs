@@ -28,6 +28,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const BURST: usize = 100;
 const ROUNDS: usize = 3;
 const E2B_ARCHIVE: &str = "tools/python.tar";
+/// Every shared cluster has quotas. This one is large enough for no request to wait.
+const QUOTA: &str = "{apiVersion: boss.dev/v1, kind: ResourceQuota, metadata: {name: team}, spec: {hard: {pods: 500}}}";
 const STRONG_CONSISTENCY: i32 = 1;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -120,6 +122,12 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, BoxError> {
 /// Compares E2B's SDK on Boss with the docker CLI, in alternating rounds.
 async fn compare_e2b(cluster: &Cluster, serve: &Serve, runs: usize) -> Result<String, BoxError> {
     import_e2b_image(cluster).await;
+    let bossctl = Bossctl::of(cluster);
+    let applied = bossctl.run_with_input(&["apply", "-f", "-"], QUOTA).await;
+    if applied.code != 0 {
+        return Err(applied.stderr.into());
+    }
+    bossctl.succeed(&["annotate", "namespace", "default", "boss.dev/warm-sandboxes=true"]).await;
     let host = cluster.network().and_then(|network| network.namespace(net::Host::client(0)));
     let docker = Docker::start(&cluster.dir().join("d"), host).await?;
     docker.call(&["load", "--input", &binaries::find_tool(E2B_ARCHIVE).to_string_lossy()]).await?;
