@@ -312,6 +312,13 @@ impl<'a> Evaluator<'a> {
         {
             fits = Err(vec![rejected]);
         }
+        // If the machine has crashed or rebooted, a pod that is bound now fails as lost.
+        if fits.is_ok()
+            && self.spec.queue.is_some()
+            && self.cluster.silent_nodes.contains(name.as_str())
+        {
+            fits = Err(vec![Rejected::NotReady]);
+        }
         let files = files::check(&self.claims, self.spec, node, &used);
         let inter_pod = self.constraints.check(node);
         // Node pressure rejects new pods like any other reason, but it is transient: pods that are

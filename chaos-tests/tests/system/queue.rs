@@ -66,6 +66,22 @@ async fn a_request_waits_through_a_failover_and_ends_with_its_timeout_or_lease()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_a_restart_of_the_cluster_a_request_waits_for_the_agent_of_a_ready_node() {
+    let mut cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    cluster.kill_node(0);
+    cluster.kill_server(1);
+    cluster.start_server(1);
+    cluster.leader().await;
+    let bossctl = Bossctl::of(&cluster);
+    let line = format!("run --queue=1s --pull never {IMAGE} true");
+    hibernation::assert_fails(&bossctl, &line, "not admitted within 1s").await;
+    let run = bossctl.start(&["run", "--queue", "--pull", "never", IMAGE, "echo", "ran"], None);
+    cluster.start_node(0);
+    let output = run.wait().await;
+    assert_eq!((output.code, &*output.stdout), (0, "ran\n"), "{}", output.stderr);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_borrower_hibernates_for_a_guaranteed_namespace_and_continues_afterwards() {
     let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
     let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };

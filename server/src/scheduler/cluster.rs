@@ -3,7 +3,7 @@
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     ops::Bound,
     sync::Arc,
 };
@@ -51,6 +51,8 @@ pub struct Cluster {
     pulls: Pulls,
     pub(super) architectures: ArchitectureIndex,
     pub(super) memory: MeasuredMemory,
+    /// The nodes whose heartbeats are missing. They stay Ready until their lease expires.
+    pub(super) silent_nodes: Arc<BTreeSet<String>>,
     pub(super) claims: Claims,
     pub(super) affinity: AffinityIndex,
     pub(super) shares: Shares,

@@ -134,6 +134,16 @@ impl SchedulerState {
         }
     }
 
+    /// Records the nodes whose heartbeats are missing, which get no queued pods.
+    pub fn set_silent_nodes(&mut self, nodes: Arc<BTreeSet<String>>) {
+        if nodes != self.cluster.silent_nodes {
+            for name in nodes.symmetric_difference(&self.cluster.silent_nodes) {
+                self.cluster.rankings.invalidate(&NodeName::new(&**name));
+            }
+        }
+        self.cluster.silent_nodes = nodes;
+    }
+
     /// Gives another model of the cluster the measured memory and the image lookups of this one.
     pub(crate) fn copy_reports_to(&self, cluster: &mut Cluster) {
         cluster.memory.clone_from(&self.cluster.memory);

@@ -44,6 +44,7 @@ use crate::{
         place_on_create::{PlaceOnCreate, schedule_span},
         state::{Decision, Plan, PlanContext, SchedulerState, is_ready},
     },
+    sessions::Sessions,
 };
 
 /// The delay before retrying a pod whose binding the registry rejected although it fits. Such a
@@ -63,6 +64,7 @@ pub(crate) struct Scheduling {
     events: Recorder,
     place_on_create: PlaceOnCreate,
     backpressure: Backpressure,
+    sessions: Arc<Sessions>,
     lookups: Lookups,
     watches: Option<Watches>,
 }
@@ -89,10 +91,26 @@ impl Scheduling {
     /// through `PlaceOnCreate`.
     #[must_use]
     pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
-        let lookups = Lookups::new(context.sessions, context.sealer);
-        let ControllerContext { leader, clock, events, place_on_create, backpressure, .. } =
-            context;
-        Self { leader, clock, events, place_on_create, backpressure, lookups, watches: None }
+        let lookups = Lookups::new(Arc::clone(&context.sessions), context.sealer);
+        let ControllerContext {
+            leader,
+            clock,
+            events,
+            place_on_create,
+            backpressure,
+            sessions,
+            ..
+        } = context;
+        Self {
+            leader,
+            clock,
+            events,
+            place_on_create,
+            backpressure,
+            sessions,
+            lookups,
+            watches: None,
+        }
     }
 
     /// Applies new events to the scheduler state, building the state first if there is none.
@@ -101,8 +119,9 @@ impl Scheduling {
         if self.watches.as_ref().is_some_and(|watches| watches.version != version) {
             self.reset();
         }
-        let watches =
-            self.watches.get_or_insert_with(|| Watches::start(&self.leader, &self.place_on_create));
+        let watches = self.watches.get_or_insert_with(|| {
+            Watches::start(&self.leader, &self.place_on_create, &self.sessions)
+        });
         let mut buffered = std::mem::take(&mut watches.buffered);
         let view = self.leader.view();
         let Watches { nodes, claims, snapshots, namespaces, pods, requests, .. } = watches;
@@ -113,7 +132,9 @@ impl Scheduling {
             }
         }
         buffered.iter().for_each(|event| requests.apply_event(event));
+        let silent_nodes = self.sessions.silent_nodes(&view);
         let nodes = self.with_state(|state| {
+            state.set_silent_nodes(silent_nodes);
             state.apply_events(&buffered);
             state.node_count()
         });
@@ -245,9 +266,10 @@ impl Controller for Scheduling {
 impl Watches {
     /// Builds the scheduler state from the registry, shares it with the writes that create pods,
     /// and starts the watches.
-    fn start(leader: &Leader, place_on_create: &PlaceOnCreate) -> Self {
+    fn start(leader: &Leader, place_on_create: &PlaceOnCreate, sessions: &Sessions) -> Self {
         let view = leader.view();
         let mut state = scan(&view, || SchedulerState::from_view(&view));
+        state.set_silent_nodes(sessions.silent_nodes(&view));
         if bugs::on(Bug::DoubleBind) {
             let bound = view.list(Kind::Pod, None).filter(|pod| pod.bound_to().is_some());
             bound.for_each(|pod| state.forget_binding(pod));

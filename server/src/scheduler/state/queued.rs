@@ -13,7 +13,7 @@ use boss_raft::state::{
     quota::QuotaForecast,
 };
 
-use super::{Plan, PlanContext, SchedulerState};
+use super::{Plan, PlanContext, SchedulerState, is_ready};
 use crate::scheduler::{
     NoFit, Placement, Preemption,
     blocked::Blocker,
@@ -162,10 +162,25 @@ impl SchedulerState {
                 || may_reclaim(&self.cluster, pod) =>
             {
                 let no_fit = place(&mut self.cluster, pod).err()?;
+                if self.fits_silent_node(&no_fit) {
+                    return None;
+                }
                 self.find_victims(pod, &no_fit, context).map(Attempt::Preempt)
             }
             None => preempt_warm(&mut self.cluster, pod, context.view).map(Attempt::Preempt),
         }
+    }
+
+    /// Whether a Ready node lacks only its heartbeats. Its agent may be restarting, which is no
+    /// reason to preempt pods elsewhere.
+    fn fits_silent_node(&self, no_fit: &NoFit) -> bool {
+        no_fit.rejected.iter().any(|(name, reasons)| {
+            matches!(reasons[..], [Rejected::NotReady])
+                && self
+                    .cluster
+                    .candidate(name)
+                    .is_some_and(|own| is_ready(own.node.status.as_ref()))
+        })
     }
 
     fn try_resume(

@@ -100,7 +100,12 @@ impl Controller for MemoryPressure {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let reports = self.sessions.take_memory_reports();
         let view = self.leader.view();
-        self.scheduler.with_state(&view, |state| state.tick_memory(&reports));
+        // A node falls silent without an event that would wake the scheduler.
+        let silent_nodes = self.sessions.silent_nodes(&view);
+        self.scheduler.with_state(&view, |state| {
+            state.tick_memory(&reports);
+            state.set_silent_nodes(silent_nodes);
+        });
         // A node names a pod once for each of its containers.
         let mut evictions = BTreeMap::new();
         for (node, report) in &reports {

@@ -169,6 +169,22 @@ fn pods_are_admitted_in_order_of_arrival_and_their_lifetimes_start_then() {
 }
 
 #[test]
+fn a_pod_waits_for_a_node_whose_heartbeats_are_missing_and_preempts_nothing_meanwhile() {
+    let mut cluster = Simulation::new(1, [""; 2], "");
+    cluster.request("a1", 1);
+    let mut silent = node("n2 cpu=1").node().unwrap().clone();
+    silent.metadata.as_mut().unwrap().uid = "n2".to_owned();
+    assert!(matches!(cluster.write(Write::create(silent)), Outcome::Written { .. }));
+    cluster.scheduler.set_silent_nodes(Arc::new(["n2".to_owned()].into()));
+    cluster.request_with("a2", 1, |pod| pod.spec.as_mut().unwrap().priority = Some(1));
+    assert_eq!((cluster.running(), cluster.victims.len()), (vec!["a1".to_owned()], 0));
+    cluster.scheduler.set_silent_nodes(Arc::default());
+    cluster.scheduler.retry_queued();
+    cluster.schedule();
+    assert_eq!(cluster.running(), ["a1", "a2"]);
+}
+
+#[test]
 fn apply_refuses_a_binding_beyond_the_quota() {
     let [_, mut cluster] = limited_to(1);
     cluster.request("a1 a2", 1);
