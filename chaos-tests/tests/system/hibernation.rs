@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 mod containers;
+mod interrupted_wake;
 
 use std::net::SocketAddr;
 

@@ -126,11 +126,17 @@ impl Engine {
         let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid.clone()));
         pod.hibernation.is_known = true;
         if !(may_import && self.begin_import(uid))
+            && was_hibernated
             && let Some(pod) = self.pods.get_mut(uid)
+            && !pod.hibernation.has_checkpoint()
+            && matches!(pod.phase(), Phase::Waiting | Phase::Halted)
         {
-            pod.hibernation.is_memory_lost |= was_hibernated
-                && !pod.hibernation.has_checkpoint()
-                && matches!(pod.phase(), Phase::Waiting | Phase::Halted);
+            // The previous agent may have died during a wake, with the sandbox only prepared.
+            if checkpoint(pod).is_some_and(|checkpoint| checkpoint.is_usable()) {
+                self.set_stage(uid, Stage::Hibernated);
+            } else {
+                pod.hibernation.is_memory_lost = true;
+            }
         }
     }
 
