@@ -337,6 +337,14 @@ class Lifetime(Case):
         self.assertRaises(e2b.NotFoundException, one.get_info)
         self.assertEqual((other.kill(), other.kill()), (True, False))
 
+    def test_kill_removes_the_pod_of_a_failed_sandbox(self):
+        box = self.create()
+        bossctl("patch", "pod", box.sandbox_id, "-p", '{"spec": {"activeDeadlineSeconds": 1}}')
+        eventually(lambda: box.sandbox_id not in listed())
+        self.assertFalse(box.kill())
+        pods = [os.environ["BOSSCTL"], "get", "pods"]
+        eventually(lambda: box.sandbox_id not in subprocess.check_output(pods, text=True))
+
     def test_a_paused_sandbox_keeps_its_processes_and_its_token(self):
         box = self.create()
         box.run_code("kept = 1")

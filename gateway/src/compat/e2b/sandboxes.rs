@@ -149,15 +149,19 @@ impl E2bSandbox {
 }
 
 pub(super) async fn find(call: &RestRequest, id: &str) -> Result<E2bSandbox, Problem> {
-    let not_found = || Problem::not_found(format!("sandbox {id:?} was not found"));
-    if boss_proto::labels::check_dns_name(id).is_err() {
-        return Err(not_found());
-    }
+    E2bSandbox::from_pod(call, find_pod(call, id).await?).ok_or_else(|| not_found(id))
+}
+
+async fn find_pod(call: &RestRequest, id: &str) -> Result<v1::Pod, Problem> {
+    boss_proto::labels::check_dns_name(id).map_err(|_| not_found(id))?;
     match Sandbox::named(&call.caller.client, &call.caller.namespace, id).pod().await {
-        Ok(pod) => E2bSandbox::from_pod(call, pod).ok_or_else(not_found),
-        Err(Error::NotFound(_)) => Err(not_found()),
-        Err(error) => Err(error.into()),
+        Err(Error::NotFound(_)) => Err(not_found(id)),
+        found => Ok(found?),
     }
+}
+
+fn not_found(id: &str) -> Problem {
+    Problem::not_found(format!("sandbox {id:?} was not found"))
 }
 
 /// Issues a token, and returns the details that the SDK needs for requests into the sandbox.
@@ -258,7 +262,14 @@ pub(super) fn page(
 }
 
 pub(super) async fn kill(call: &RestRequest, id: &str) -> Reply {
-    find(call, id).await?.sandbox.remove(Some(0)).await?;
+    let pod = find_pod(call, id).await?;
+    let is_e2b = pod.metadata.iter().any(|meta| meta.annotations.contains_key(RECORD_ANNOTATION));
+    if is_e2b && PodPhase::of(&pod).is_terminal() {
+        // For E2B it is gone already, but a pod that has failed while paused would never expire.
+        Sandbox::of(&call.caller.client, pod).remove(Some(0)).await?;
+        return Err(not_found(id));
+    }
+    E2bSandbox::from_pod(call, pod).ok_or_else(|| not_found(id))?.sandbox.remove(Some(0)).await?;
     Ok(body::empty(StatusCode::NO_CONTENT))
 }
 
