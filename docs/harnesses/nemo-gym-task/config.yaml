@@ -11,6 +11,8 @@ python_tool:
             allow_internet_access: false
             # In Boss, every image is also a template.
             template_map: {"python:3.12": "python:3.12"}
+          # The default user of E2B cannot change the files of the image.
+          exec: {user: root}
       sandbox_spec:
         image: python:3.12
 
