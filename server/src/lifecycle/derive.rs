@@ -39,11 +39,14 @@ struct Transition<'a> {
 pub(super) fn events(applied: &AppliedChanges<'_>) -> Vec<LifecycleEvent> {
     let mut events: Vec<LifecycleEvent> = Vec::new();
     let mut operations = applied.operations.iter().zip(applied.outcomes).peekable();
+    let history = applied.registry.history();
     let changes = applied.changes.iter().filter_map(|change| match change {
-        Change::Event(event) => Some(&**event),
+        // A pod that is decoded in the history's own event would stay decoded for an hour.
+        Change::Event(event) if is_relevant(event) => Some(history.for_reader(event)),
         _ => None,
     });
-    let mut changes = changes.filter(|change| is_relevant(change)).peekable();
+    let changes: Vec<_> = changes.collect();
+    let mut changes = changes.iter().map(|change| &**change).peekable();
     while let Some(change) = changes.next() {
         if change.key().kind == Kind::Namespace {
             // The same entry may create another namespace of that name.

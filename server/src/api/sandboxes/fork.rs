@@ -182,7 +182,8 @@ impl SandboxCall<'_> {
         let created: HashMap<_, _> = events.map(|event| (event.key(), &event.record)).collect();
         let pods = names.pods().into_iter().map(|name| {
             let key = self.key_of(Kind::Pod, &name);
-            created.get(&key).copied().or_else(|| view.get(&key))?.pod().cloned()
+            let record = created.get(&key).copied().or_else(|| view.get(&key))?;
+            record.inspect_pod(|pod| Some(pod.clone()))
         });
         let pods = pods.collect::<Option<_>>().ok_or_else(|| {
             if revision > history.floor() {

@@ -56,6 +56,14 @@ fn the_life_of_a_warm_pod_begins_with_its_claim() {
 }
 
 #[test]
+fn the_pods_in_the_watch_history_stay_encoded() {
+    let versions =
+        ["phase: Pending", "phase: Running"].map(|status| pod("", "", status).to_encoded_only());
+    assert_eq!(life(&versions.each_ref().map(Some)), "Created Started");
+    assert!(versions.iter().all(|version| version.is_encoded_only()));
+}
+
+#[test]
 fn a_move_is_one_event_and_a_reset_is_another_sandbox() {
     let running = pod("uid: a", "", "phase: Running");
     let progress = "lastMove: {phase: Transferring, paused: true, runState: Running}";
