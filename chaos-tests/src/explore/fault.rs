@@ -17,7 +17,7 @@ pub enum Guarantee {
     TenantsAreIsolated,
     /// Quota and usage agree with what is stored.
     UsageIsCounted,
-    /// A deleted sandbox has a record that says why it ended.
+    /// A deleted sandbox has a record that says why it ended, and webhooks get its events in order.
     RecordIsKept,
     /// When all is deleted, nothing is left.
     NothingIsLeft,

@@ -2,5 +2,6 @@
 
 pub(super) mod hosts;
 pub(super) mod image;
+pub(super) mod lifecycle_receiver;
 pub(super) mod throttle;
 pub(super) mod webhooks;

@@ -12,6 +12,7 @@ use super::{
     surroundings::{
         hosts::Host,
         image,
+        lifecycle_receiver::{self, LifecycleReceiver},
         throttle::Throttle,
         webhooks::{self, Webhooks},
     },
@@ -50,6 +51,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) throttle: Throttle,
     pub(super) webhooks: Webhooks,
+    pub(super) lifecycle_receiver: LifecycleReceiver,
     /// The number of values that [`World::token`] has returned.
     tokens: usize,
     /// The `bossctl serve` of each tenant that has used Docker's or E2B's API.
@@ -74,7 +76,8 @@ impl World {
         let config = cluster.layout().server_directory(cluster.addresses(1)).join("server.toml");
         let section =
             bucket.server_config().replace(&bucket.address(), &throttle.address.to_string());
-        fs::write(&config, fs::read_to_string(&config)? + &section)?;
+        let sections = section + lifecycle_receiver::SERVER_CONFIG;
+        fs::write(&config, fs::read_to_string(&config)? + &sections)?;
         configure_criu(&cluster, &criu::program().ok_or_else(missing)?);
         if has_microvms {
             // The KVM self-test takes seconds after each boot where KVM does not work.
@@ -100,6 +103,7 @@ impl World {
             hosts,
             throttle,
             webhooks,
+            lifecycle_receiver: LifecycleReceiver::start(&tasks).await?,
             tokens: 0,
             serves: BTreeMap::new(),
             reverse_forwards: BTreeMap::new(),
@@ -132,6 +136,12 @@ impl World {
         for tenant in TENANTS {
             self.must("", &format!("create namespace {tenant}")).await?;
             self.create_secret(tenant).await?;
+            let key =
+                json!({ "type": "boss.dev/webhook", "stringData": { "secret": "k".repeat(32) } });
+            self.apply(tenant, object("Secret", "events", key)).await?;
+            let spec = json!({ "url": self.lifecycle_receiver.url, "secretName": "events" });
+            self.apply(tenant, object("LifecycleWebhook", "events", json!({ "spec": spec })))
+                .await?;
         }
         Ok(())
     }

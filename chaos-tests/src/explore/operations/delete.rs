@@ -88,6 +88,16 @@ async fn check_record(world: &World, slot: usize) -> Done {
             Guarantee::RecordIsKept.violated("a record is incomplete", format!("{output:?}"))
         );
     }
+    let uid = record.events.first().map_or("", |event| &event.sandbox_uid);
+    let positions = |events: &[v1::LifecycleEvent]| -> Vec<_> {
+        events.iter().map(|event| (event.revision, event.r#type.clone())).collect()
+    };
+    let (recorded, delivered) =
+        (positions(&record.events), positions(&world.lifecycle_receiver.events_of(uid)));
+    if delivered.is_empty() || delivered != recorded {
+        let detail = format!("recorded: {recorded:?}; delivered: {delivered:?}");
+        return Err(Guarantee::RecordIsKept.violated("a webhook has received other events", detail));
+    }
     Ok(())
 }
 
