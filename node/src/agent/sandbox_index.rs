@@ -180,11 +180,12 @@ impl SandboxIndex {
         let Some(entry) = self.follow(&Uid::from(sandbox.id.uid.as_str())) else { return false };
         let entry = entry.borrow();
         let latest = entry.executions(&sandbox.container).next_back().map(|latest| &latest.id);
+        let imported = entry.imported_files(&sandbox.container).map(|imported| &imported.id);
         !entry.is_deleted
             && match sandbox.id.attempt {
                 SandboxId::CREATED => latest.is_none(),
                 SandboxId::FILE_SERVER => true,
-                _ => latest == Some(&sandbox.id),
+                _ => latest.or(imported) == Some(&sandbox.id),
             }
     }
 

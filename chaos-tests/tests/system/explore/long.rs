@@ -55,6 +55,20 @@ fn a_new_webhook_does_not_keep_a_pod_from_being_restored() {
 }
 
 #[test]
+fn a_bind_mount_works_behind_an_injected_sidecar() {
+    replay("bind-behind-sidecar", "add-webhook:0:40820,docker-bind:0:0");
+}
+
+#[test]
+fn a_stopped_pod_has_its_files_behind_an_injected_sidecar_after_a_move() {
+    replay(
+        "files-behind-sidecar",
+        "add-webhook:0:40820,create:0:4535,write:0:1,stop:0:0,move:0:0,copy-from-stopped:0:0,\
+         snapshot:0:0,move:0:0,start:0:0",
+    );
+}
+
+#[test]
 fn a_sandbox_that_is_newer_than_the_scheduled_backup_is_recovered_from_the_bucket() {
     replay(
         "bucket-alone",

@@ -234,7 +234,7 @@ impl Pod {
         })
     }
 
-    /// The name of the default container.
+    /// The name of the first main container.
     pub(crate) fn main_container_name(&self) -> &str {
         let main = self.containers.iter().find(|container| container.role == Role::Main);
         main.map_or("", |container| &container.name)

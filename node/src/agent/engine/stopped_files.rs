@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_guest::IDLE_COMMAND;
 use boss_proto::{
+    containers::default_container,
     ids::Uid,
     intent::{Reason, SandboxClass},
     snapshots, v1,
@@ -95,14 +96,16 @@ impl Engine {
         let Some((pod, desired)) = self.pods.get(&uid).zip(self.desired.get(&uid)) else {
             return drop(response.send(None));
         };
+        let container = if container.is_empty() { pod.main_container_name() } else { &container };
+        let Some(id) = self.sandbox_with_files(pod, desired, container) else { return };
         match pod.phase() {
             _ if pod.hibernation.holds_files() => {}
-            _ if !container.is_empty() && container != pod.main_container_name() => {}
             Phase::Running | Phase::Halting if pod.containers.len() == 1 => {
                 drop(response.send(None))
             }
             Phase::Halted | Phase::Ended => {
-                if let Some(task) = self.file_task(pod, desired) {
+                let execution = Execution { id, container, restarts: 0, failures_before: 0 };
+                if let Some(task) = self.file_task(pod, desired, execution) {
                     self.deps.index.register(&uid, task.spec.keeps_files);
                     self.sandbox_tasks.spawn("stopped files", Box::pin(task.run(response)));
                 }
@@ -111,7 +114,28 @@ impl Engine {
         }
     }
 
-    fn file_task(&self, pod: &Pod, desired: &Arc<v1::Pod>) -> Option<Task> {
+    /// Returns the sandbox that can hold a container's files before its first execution on this node.
+    fn sandbox_with_files(
+        &self,
+        pod: &Pod,
+        desired: &v1::Pod,
+        container: &str,
+    ) -> Option<SandboxId> {
+        let entry = self.deps.index.follow(&pod.uid);
+        let imported =
+            entry.and_then(|entry| Some(entry.borrow().imported_files(container)?.id.clone()));
+        // An injected sidecar may precede the default container.
+        let is_main = container == pod.main_container_name()
+            || default_container(desired).is_some_and(|spec| spec.name == container);
+        imported.or_else(|| is_main.then(|| SandboxId::new(&pod.uid, SandboxId::CREATED)))
+    }
+
+    fn file_task(
+        &self,
+        pod: &Pod,
+        desired: &Arc<v1::Pod>,
+        execution: Execution<'_>,
+    ) -> Option<Task> {
         let runtime = self.deps.providers.choose(desired).ok()?;
         let is_new = pod.attempt == 0;
         let is_supported = if is_vm(&*runtime) {
@@ -119,12 +143,6 @@ impl Engine {
             !is_new || snapshots::used_by(desired.spec.as_ref()?).next().is_none()
         } else {
             is_new && runtime.description().name() == runtime::container::NAME
-        };
-        let execution = Execution {
-            id: SandboxId::new(&pod.uid, SandboxId::CREATED),
-            container: pod.main_container_name(),
-            restarts: 0,
-            failures_before: 0,
         };
         let node = Node {
             name: self.deps.node.as_str(),
@@ -161,17 +179,24 @@ struct Task {
 impl Task {
     async fn run(self, response: Responder) {
         let _guard = self.serial.lock().await;
-        if self.cancel.is_cancelled() || response.is_closed() {
+        if self.cancel.is_cancelled() || response.is_closed() || self.is_for_other_container() {
             return;
         }
         match Box::pin(self.create_files()).await {
             Ok(()) if is_vm(&*self.runtime) => Box::pin(self.serve_from_vm(response)).await,
             created => {
-                let sandbox = self.sandbox(SandboxId::CREATED);
+                let sandbox = self.sandbox(self.spec.id.attempt);
                 let access = created.map(|()| FileAccess { sandbox, _file_server: None });
                 let _ = response.send(Some(access));
             }
         }
+    }
+
+    /// Whether [`SandboxId::CREATED`] already holds the files of another container.
+    fn is_for_other_container(&self) -> bool {
+        let kept = self.runtime.inspect(&self.spec.id).ok().filter(|record| record.is_kept);
+        kept.and_then(|record| record.spec)
+            .is_some_and(|spec| spec.container != self.spec.container)
     }
 
     /// Creates the writable layer of a new container, unless an earlier request has.

@@ -18,7 +18,7 @@ use boss_sandbox::{
 use super::criu::Criu;
 use crate::{
     artifacts::{Capture, SavedState},
-    runtime::{Error, Resources},
+    runtime::{Error, Resources, monitored::is_imported},
 };
 
 /// The file of a snapshot with the small files of its checkpoint.
@@ -102,7 +102,7 @@ pub(super) async fn plan_restore(
     let own = Checkpoint::of_pod(dir);
     let snapshot = resources.image.as_ref().and_then(|image| image.saved.clone());
     let (checkpoint, is_copy) = match snapshot {
-        _ if spec.id.attempt == SandboxId::CREATED => return Ok(None),
+        _ if spec.id.attempt == SandboxId::CREATED || is_imported(dir) => return Ok(None),
         _ if own.is_usable() && own.has_containers() => (own.container(&spec.container), false),
         _ if own.is_usable() => (own, false),
         Some(snapshot) => {

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     agent::metrics::count_image_request,
     artifacts::{self, Digest, Image, ImageGuard, Progress, PullPolicy, Reference},
-    runtime::{Error, Record, SandboxStore, WaitReason},
+    runtime::{Error, Record, SandboxStore, WaitReason, monitored::is_imported},
 };
 
 /// A pull for one sandbox.
@@ -216,7 +216,10 @@ pub(super) fn pull_failure_reason(error: &artifacts::Error) -> WaitReason {
 fn restart_digest(store: &dyn SandboxStore, spec: &Spec, name: &str) -> Option<Digest> {
     let ids = store.list(Some(&spec.id.pod_uid())).ok()?;
     // The sandbox that holds files from another node is prepared on top of their image too.
-    let is_earlier = |id: &&SandboxId| id.attempt < spec.id.attempt.max(SandboxId::CREATED + 1);
+    let holds_files = spec.id.attempt == SandboxId::CREATED
+        || store.description().dir(&spec.id).is_some_and(|dir| is_imported(&dir));
+    let is_earlier =
+        |id: &&SandboxId| id.attempt < spec.id.attempt || (holds_files && **id == spec.id);
     let earlier = ids.iter().rev().filter(is_earlier);
     let is_predecessor = |record: &Record| {
         let is_same_container =
