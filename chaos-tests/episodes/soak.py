@@ -8,6 +8,7 @@ import argparse
 import os
 import random
 import re
+import select
 import shutil
 import signal
 import statistics
@@ -87,9 +88,11 @@ class Cluster:
     def restart(self, member: str, number: signal.Signals) -> None:
         pid = self.pids()[member]
         log(f"{number.name} to {member}")
-        os.kill(pid, number)
-        if not wait_until(lambda: not memory_mib(pid), 60):
-            raise RuntimeError(f"{member} does not exit")
+        # A pidfd becomes readable when the last thread has exited. Until then, the ports are in use.
+        with open(os.pidfd_open(pid), "rb", buffering=0) as process:
+            os.kill(pid, number)
+            if not select.select([process], [], [], 60)[0]:
+                raise RuntimeError(f"{member} does not exit")
         # The delay of a service manager.
         time.sleep(1)
         self.up()
