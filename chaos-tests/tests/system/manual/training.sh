@@ -7,7 +7,7 @@ name=${2#harnesses/}
 # The machine has neither sudo nor a default route.
 ${3#sudo } --advertise-address desk
 case $name in
-verifiers | openenv) image=frameworks ;;
+training | verifiers | openenv) image=frameworks ;;
 *) image=python ;;
 esac
 bossctl image import --name python:3.12 "$tools/$image.tar"
