@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -144,7 +144,7 @@ impl Tasks {
         future: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
         let guard = TaskGuard::begin(self, name.into(), on_exit, &self.lists);
-        spawn_with(guard, future)
+        spawn_with(guard, Box::pin(future))
     }
 
     /// Like [`Tasks::spawn`], but stopping the group does not wait for the task.
@@ -154,7 +154,7 @@ impl Tasks {
         on_exit: OnExit,
         future: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
-        spawn_with(TaskGuard::begin(self, name.into(), on_exit, &[]), future)
+        spawn_with(TaskGuard::begin(self, name.into(), on_exit, &[]), Box::pin(future))
     }
 
     /// Runs `work`, which may block for as long as the process lives, on a thread of its own.
@@ -252,8 +252,9 @@ impl Default for Tasks {
     }
 }
 
+/// Not generic, because tokio's task machinery would be compiled again for each type of future.
 #[expect(clippy::disallowed_methods, reason = "this is the one place that spawns tasks")]
-fn spawn_with(guard: TaskGuard, future: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+fn spawn_with(guard: TaskGuard, future: BoxFuture<'static, ()>) -> AbortHandle {
     tokio::spawn(async move {
         let result = AssertUnwindSafe(future).catch_unwind().await;
         guard.end(result);
