@@ -128,6 +128,39 @@ async fn an_agent_that_lost_its_state_directory_runs_no_pod_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_next_agent_completes_the_removal_of_a_pod_whose_sandboxes_are_gone() {
+    let mut cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
+    let sandboxes = cluster.node_state_dir(0).join("sandboxes");
+    let mut directories = Vec::new();
+    for (name, script) in [("kept", "exec sleep 314"), ("deleted", "true")] {
+        let pod = cluster.admin().create(shell_pod(name, script)).await.expect("a new pod");
+        directories.push(sandboxes.join(pod.object.metadata.unwrap_or_default().uid));
+    }
+    let kept = inspect::process_of(&cluster.wait_for_phase("kept", "Running").await);
+    cluster.wait_for_phase("deleted", "Succeeded").await;
+    cluster.kill_node(0);
+    cluster.admin().delete::<v1::Pod>("default", "deleted").await.expect("the pod exists");
+
+    // What a kill leaves after the last sandbox's removal, or before the first one's creation.
+    fs::remove_dir_all(directories[1].join("1")).expect("the pod has a sandbox");
+    fs::create_dir(directories[1].join("checkpoint")).expect("a new directory");
+    for leftover in ["u-1", "u-2/checkpoint", "u-3/import/layer", "u-4/import.finished"] {
+        fs::create_dir_all(sandboxes.join(leftover)).expect("a new directory");
+    }
+    cluster.start_node(0);
+    cluster.wait_until_deleted::<v1::Pod>("default", "deleted").await;
+    assert!(!directories[1].exists(), "the pod was released before its checkpoint was removed");
+    cluster
+        .wait("only the running pod has a directory", async || {
+            let entries = fs::read_dir(&sandboxes).map_err(|error| error.to_string())?;
+            let paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+            wait::holds(paths == directories[..1], format!("{paths:?}"))
+        })
+        .await;
+    assert!(kept.is_some_and(|process| process.is_alive()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_exit_while_the_agent_is_down_is_reported_after_its_restart() {
     let mut cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
     cluster

@@ -19,6 +19,7 @@ mod network;
 pub(crate) mod order;
 mod orphans;
 mod pod;
+mod pod_directory;
 mod preparation;
 mod protected_files;
 pub(super) mod pull_secrets;
@@ -286,6 +287,9 @@ impl Engine {
                 self.desired = objects.into_iter().filter_map(parse_pod).collect();
                 self.list = ListState::Complete;
                 self.orphan_retention();
+                if !self.has_listed {
+                    self.adopt_pod_directories();
+                }
                 self.refresh_all();
                 let uids: Vec<Uid> = self.desired.keys().chain(self.pods.keys()).cloned().collect();
                 for uid in uids {
@@ -558,12 +562,12 @@ impl Engine {
     /// a lagging server; this read does not.
     fn confirm_deleted(&self, uid: &Uid) {
         let Some(pod) = self.pods.get(uid) else { return };
-        let spec = pod.containers.iter().find_map(|container| container.spec.as_ref());
-        let Some(spec) = spec else { return };
         // List with a node selector: the agent may not get a pod of the same name that is now on
         // another node.
-        let by_name = Query::all(Kind::Pod).in_namespace(&*spec.namespace).named(&*spec.name);
-        let query = by_name.fields(format!("spec.nodeName={}", self.deps.node));
+        let mut query = Query::all(Kind::Pod).fields(format!("spec.nodeName={}", self.deps.node));
+        if let Some(spec) = pod.containers.iter().find_map(|container| container.spec.as_ref()) {
+            query = query.in_namespace(&*spec.namespace).named(&*spec.name);
+        }
         self.sandbox_tasks.confirm_deleted(pod, query);
     }
 

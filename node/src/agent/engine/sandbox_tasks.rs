@@ -16,7 +16,7 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::{
-    SandboxId, checkpoint,
+    SandboxId,
     files::{Exit, ExitKind},
 };
 use tokio::sync::mpsc;
@@ -28,6 +28,7 @@ use crate::{
             disk_limit::DiskWatch,
             messages::{Message, Progress},
             pod::Pod,
+            pod_directory,
             preparation::Preparation,
             resources::PodResources,
             serial,
@@ -40,7 +41,7 @@ use crate::{
         providers::Providers,
         sandbox_index::SandboxIndex,
     },
-    runtime::{self, Runtime, Status, monitored::IMPORT_DIR},
+    runtime::{self, Runtime, Status},
 };
 
 /// The delay before a failed local operation is retried.
@@ -433,7 +434,7 @@ impl SandboxTasks {
                     runtime.remove(&id).await?;
                 }
             }
-            remove_pod_directory(&providers, &uid).await?;
+            pod_directory::remove(&providers, &uid).await?;
             resources.release(&uid);
             volumes.remove(&uid).await.map_err(|error| {
                 let message = format!("cannot remove the pod's volumes: {error}");
@@ -561,26 +562,6 @@ async fn stop_all(
             resources.stop(&**runtime, &id, grace).await?;
         }
     }
-    Ok(())
-}
-
-/// Removes what a pod has next to its sandboxes: a checkpoint, or an unfinished import.
-async fn remove_pod_directory(providers: &Providers, pod: &Uid) -> Result<(), runtime::Error> {
-    let root = providers.runtimes().iter().find_map(|runtime| runtime.description().root.as_ref());
-    let Some(dir) = root.map(|root| root.join(pod.as_str())).filter(|dir| dir.exists()) else {
-        return Ok(());
-    };
-    let removed = boss_sandbox::container::RootDevice::remove_all(&dir);
-    removed.map_err(|error| runtime::Error::sandbox(Reason::RemoveFailed, error.to_string()))?;
-    for leftover in [checkpoint::DIRECTORY, IMPORT_DIR].map(|name| dir.join(name)) {
-        if leftover.exists() {
-            tokio::fs::remove_dir_all(leftover).await.map_err(|error| {
-                let message = format!("cannot remove the pod's checkpoint: {error}");
-                runtime::Error::sandbox(Reason::RemoveFailed, message)
-            })?;
-        }
-    }
-    let _ = std::fs::remove_dir(dir);
     Ok(())
 }
 

@@ -51,6 +51,12 @@ pub fn trial_id(provider: &str) -> SandboxId {
     SandboxId { uid: format!("{TRIAL_PREFIX}{provider}"), attempt: 1 }
 }
 
+/// The pods that have a directory below `root`, with or without a sandbox.
+pub(crate) fn pods(root: &Path) -> io::Result<Vec<Uid>> {
+    let is_pod = |name: &String| !name.starts_with(TRIAL_PREFIX) && root.join(name).is_dir();
+    Ok(entries(root)?.into_iter().filter(is_pod).map(Uid::from).collect())
+}
+
 /// The sandboxes below `root`, or those of one pod, ordered by id.
 pub fn list(root: &Path, pod: Option<&Uid>) -> io::Result<Vec<OwnedSandbox>> {
     let pods = match pod {
