@@ -1,6 +1,7 @@
 //! The node's image store. Images are pulled or imported, verified, unpacked once, shared by all
 //! containers, and kept while in use. Containers mount the directories in [`Image::layers`].
 
+mod abandoned;
 mod blobs;
 pub mod build;
 mod capture;
@@ -70,6 +71,7 @@ pub(crate) use self::{
     inventory::REVIEW_UIDS_MAX,
     lazy::ReadFailure,
     transfer::{Incoming, Peers, check_architecture, host_architecture},
+    uses::UseGuard,
 };
 use self::{
     digest::Hashing,
@@ -77,7 +79,7 @@ use self::{
     layers::Layers,
     pull::Downloads,
     registry::Clients,
-    uses::{UseGuard, Uses},
+    uses::Uses,
 };
 use crate::disk::Ledger;
 
@@ -297,6 +299,12 @@ impl Images {
     #[must_use]
     pub fn hold(&self, digest: &Digest) -> Option<ImageGuard> {
         self.hold_locked(self.index(), digest)
+    }
+
+    /// Protects unpacked layers by their directories, as in [`Image::layers`].
+    pub(crate) fn hold_layers(&self, dirs: &[PathBuf]) -> UseGuard {
+        let name = |dir: &PathBuf| digest::from_file_name(dir.parent()?.file_name()?.to_str()?);
+        self.uses().acquire(dirs.iter().filter_map(name))
     }
 
     fn hold_locked(&self, mut index: MutexGuard<'_, Index>, digest: &Digest) -> Option<ImageGuard> {

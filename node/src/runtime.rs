@@ -120,6 +120,8 @@ pub struct Record {
     pub spec: Option<Spec>,
     /// The sandbox's image, if it has one.
     pub image: Option<ImageRef>,
+    /// The directories of the image's layers, which the sandbox has mounted.
+    pub layers: Vec<PathBuf>,
     /// The sandbox's exit, if it has exited.
     pub exit: Option<Exit>,
     /// Whether the next sandbox of its container takes over its files.

@@ -78,3 +78,29 @@ async fn a_container_supports_exec_adoption_stop_and_start_and_leaves_nothing_be
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("the file is readable");
     assert!(!mounts.contains(&*cluster.dir().to_string_lossy()), "{mounts}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_container_keeps_its_layers_when_the_image_index_is_lost() {
+    let mut cluster = cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["apply", "-f", &manifests::example("container-pod.yaml")]).await;
+    cluster.wait_for_phase("shell", "Running").await;
+    cluster.kill_node(0);
+    let images = cluster.node_state_dir(0).join("images");
+    fs::write(images.join("index.json"), "{").expect("the index is writable");
+    cluster.start_node(0);
+    cluster
+        .wait("the new agent prunes its images", async || {
+            let output = bossctl.run(&["image", "prune", "--all"]).await;
+            wait::holds(output.code == 0, output.stderr)
+        })
+        .await;
+    let listing = bossctl.succeed(&["exec", "shell", "--", "ls", "/bin/cat"]).await;
+    assert_eq!(listing, "/bin/cat\n");
+
+    bossctl.succeed(&["delete", "pod", "shell"]).await;
+    cluster.wait_until_deleted::<v1::Pod>("default", "shell").await;
+    bossctl.succeed(&["image", "prune", "--all"]).await;
+    let layers = fs::read_dir(images.join("layers")).expect("the directory is readable");
+    assert_eq!(layers.count(), 0);
+}

@@ -12,7 +12,6 @@ mod lazy;
 pub(super) mod module;
 
 use std::{
-    collections::BTreeSet,
     ffi::OsStr,
     fs::{self, File},
     io::{self, BufRead, BufReader, Read},
@@ -259,21 +258,19 @@ impl Layers {
         File::open(self.unsynced_dir())?.sync_all()
     }
 
-    /// Moves aside the layers that are neither in `needed` nor in use. It is fast, and must run
-    /// while the set of needed layers cannot change.
-    pub(super) fn detach(&self, needed: &BTreeSet<Digest>) -> io::Result<Vec<PathBuf>> {
+    /// Moves aside those of the layers that are not in use. It is fast, and must run while no image
+    /// can be added.
+    pub(super) fn detach<'a>(
+        &self,
+        layers: impl Iterator<Item = &'a Digest>,
+    ) -> io::Result<Vec<PathBuf>> {
         let mut detached = Vec::new();
-        for name in list_dir(&self.layers_dir())? {
-            let Some(layer) = digest::from_file_name(&name) else { continue };
-            if needed.contains(&layer) {
-                continue;
-            }
+        for layer in layers {
             let old = self.staging_path();
-            let moved =
-                self.uses.unless_used(&layer, || fs::rename(self.layers_dir().join(&name), &old));
-            if let Some(moved) = moved {
-                moved?;
-                detached.push(old);
+            match self.uses.unless_used(layer, || fs::rename(self.layer_dir(layer), &old)) {
+                Some(Ok(())) => detached.push(old),
+                Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Some(Err(_)) | None => {}
             }
         }
         Ok(detached)

@@ -89,6 +89,7 @@ impl Images {
         // Layers that were rebuilt after a reboot are not durable yet.
         self.spawn_sync();
         self.start_lazy_tasks();
+        self.spawn("layer-sweep", self.clone().sweep_abandoned_layers());
         let store = self.clone();
         let tasks = &self.settings().tasks;
         let token = tasks.token();
@@ -257,7 +258,9 @@ impl Images {
         }
         // Save the index first, so that it never references a removed layer.
         self.save(&index)?;
-        let detached = self.layers().detach(&index.layers());
+        let needed = index.layers();
+        let stored = self.layers().names();
+        let detached = self.layers().detach(stored.iter().filter(|layer| !needed.contains(layer)));
         drop(index);
         self.sweep_lazy_layers();
         let to_error = Error::io("remove layers in", &self.settings().dir);

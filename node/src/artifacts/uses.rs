@@ -13,7 +13,7 @@ pub(super) struct Uses(Arc<Mutex<HashMap<Digest, usize>>>);
 
 /// A guard that keeps its digests in use until it is dropped.
 #[derive(Debug)]
-pub(super) struct UseGuard {
+pub(crate) struct UseGuard {
     uses: Uses,
     digests: Vec<Digest>,
 }

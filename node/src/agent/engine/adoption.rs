@@ -83,7 +83,7 @@ impl Engine {
         hibernation::wait_if_saved(&**runtime, &id).await;
         let only_holds_files = id.attempt == SandboxId::CREATED
             || runtime.description().dir(&id).is_some_and(|dir| is_imported(&dir));
-        let Record { spec, image, is_kept, is_suspended, .. } = runtime.inspect(&id)?;
+        let Record { spec, image, layers, is_kept, is_suspended, .. } = runtime.inspect(&id)?;
         if id.attempt == SandboxId::FILE_SERVER || (only_holds_files && !is_kept) {
             return stopped_files::discard(&**runtime, &id).await;
         }
@@ -94,6 +94,7 @@ impl Engine {
             return runtime.remove(&id).await;
         };
         self.deps.resources.adopt(&id, &spec.container, image.as_ref());
+        self.deps.resources.adopt_layers(&spec, &layers);
         let status = runtime.status(&id).await?;
         let uid = id.pod_uid();
         self.deps.index.register(&uid, spec.keeps_files);

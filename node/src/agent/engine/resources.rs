@@ -14,6 +14,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::IpAddr,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -31,7 +32,7 @@ use boss_sandbox::{
 use self::{image_volumes::VolumeImages, images::Pull};
 use crate::{
     agent::{builds::Builds, metrics::PhaseTimer, snapshots::Fetcher},
-    artifacts::{ImageGuard, Images},
+    artifacts::{ImageGuard, Images, UseGuard},
     network::{Network, NetworkRequest, Networks},
     runtime::{Error, Resources, Runtime, WaitReason},
 };
@@ -57,6 +58,8 @@ struct Allocation {
     container: String,
     /// Protects the image from garbage collection.
     image: Option<ImageGuard>,
+    /// Protects the layers of an adopted sandbox.
+    layers: Option<UseGuard>,
     /// The pull, if the image was not on the node.
     pull: Option<Pull>,
     ready: ReadyTimes,
@@ -217,6 +220,12 @@ impl PodResources {
             let allocation = Allocation { container, image: Some(guard), ..Allocation::default() };
             self.lock().insert(id.clone(), allocation);
         }
+    }
+
+    /// Holds the layers of an adopted sandbox. Its image may have been replaced since the sandbox
+    /// was prepared, or lost with a corrupt index.
+    pub(crate) fn adopt_layers(&self, spec: &Spec, layers: &[PathBuf]) {
+        self.update(spec, |allocation| allocation.layers = Some(self.images.hold_layers(layers)));
     }
 
     pub(crate) fn ready_times(&self, id: &SandboxId) -> ReadyTimes {

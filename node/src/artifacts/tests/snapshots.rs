@@ -6,6 +6,7 @@ use std::{
     io::Cursor,
     os::unix::fs::{MetadataExt, symlink},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use boss_proto::v1;
@@ -165,6 +166,38 @@ async fn a_damaged_copy_is_rejected_by_both_ends_and_replaced_from_another_node(
         let guard = fetch(destination, &content, sources).await.unwrap();
         assert_eq!(fs::read(guard.layers[2].join("file")).unwrap(), b"secret");
     }
+}
+
+#[tokio::test]
+async fn layers_that_outlive_their_snapshot_are_collected() {
+    let (dir, upper) = upper_with_file();
+    let (source, mut content) = store_with(dir.path(), &upper, &layers()).await;
+    let replica = open(&dir.path().join("second"));
+    // A transfer fails after its first blobs, and the snapshot is deleted while one is being sent.
+    let digest = content.layers[2].digest.clone();
+    content.layers.push(v1::StoredBlob {
+        digest: digest::compute(b"missing").to_string(),
+        ..content.layers[2].clone()
+    });
+    fetch(&replica, &content, &[&source]).await.unwrap_err();
+    let call = v1::SendBlobCall { snapshot_uid: "uid".to_owned(), digest, ..Default::default() };
+    let outgoing = source.open_outgoing(&call).await.unwrap();
+    let review = v1::SnapshotReview { deleted: vec!["uid".to_owned()], ..Default::default() };
+    source.remove_snapshots(review).await.unwrap();
+    drop(outgoing);
+    let counts = || [&source, &replica].map(|store| store.layers().names().len());
+    assert_eq!(counts(), [3, 3]);
+
+    tokio::time::pause();
+    source.start_gc(None);
+    replica.start_gc(None);
+    // The collection runs on threads, which the paused clock does not wait for.
+    let deadline = source.clock().monotonic() + Duration::from_secs(30);
+    while counts() != [2, 0] {
+        assert!(source.clock().monotonic() < deadline, "{:?} layers are left", counts());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert!(source.list()[0].layers.iter().all(|layer| layer.exists()));
 }
 
 #[tokio::test]

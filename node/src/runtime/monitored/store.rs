@@ -25,9 +25,11 @@ impl SandboxStore for Monitored {
         let writable_layer = self.provider.writable_layer(&dir).filter(|layer| layer.exists());
         let is_hibernated =
             exit.is_some() && writable_layer.is_some() && Checkpoint::of_pod(&dir).is_usable();
+        let (spec, root) = plan.map(|plan| (plan.spec, plan.root)).unzip();
         Ok(Record {
-            spec: plan.map(|plan| plan.spec),
+            spec,
             image,
+            layers: root.flatten().map(|root| root.layers).unwrap_or_default(),
             exit,
             is_kept: retained_files::is_marked(&dir) || is_hibernated,
             is_suspended: self.is_marked_suspended(id),
