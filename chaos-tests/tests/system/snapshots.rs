@@ -9,7 +9,7 @@ mod restores;
 mod retention;
 mod wakes;
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{fs, path::PathBuf, process::Command, time::Duration};
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
@@ -362,4 +362,26 @@ async fn acknowledged_snapshots_survive_leader_and_node_loss_and_are_replicated_
     cluster.wait_for_node(0).await;
     assert!(checks[0].verdict.is_valid(), "{:?}", checks[0].verdict);
     wait::or_fail(copied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_from_a_snapshot_waits_for_the_agent_that_has_its_only_copy() {
+    if !requirements::is_root() {
+        return;
+    }
+    let mut cluster = Cluster::start(Spec { nodes: 2, ..Spec::default() }).await;
+    import_shell(&cluster, &["--node", "node-1"]).await;
+    let client = cluster.client(1);
+    let source = start(&client, sleeper("source", shell_image::NAME, "node-1")).await;
+    shell(&source, "echo one > /file").await.unwrap();
+    let create = ["snapshot", "create", "source", "saved", "--replicas", "1"];
+    Bossctl::of(&cluster).succeed(&create).await;
+
+    cluster.kill_node(0);
+    let copy = Sandbox::create(&client, sleeper("copy", &image("saved"), "node-2")).await.unwrap();
+    let outage = tokio::time::timeout(Duration::from_secs(2), copy.wait_ready(WAIT_TIMEOUT)).await;
+    assert!(outage.is_err(), "the start did not wait: {:?}", outage.map(Result::err));
+    cluster.start_node(0);
+    copy.wait_ready(WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(shell(&copy, "cat /file").await.unwrap(), "one\n");
 }

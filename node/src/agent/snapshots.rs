@@ -3,7 +3,14 @@
 
 pub(super) mod calls;
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Session};
@@ -13,10 +20,10 @@ use boss_proto::{
     snapshots,
     v1::{self, blobs_client::BlobsClient},
 };
-use futures_util::{StreamExt, future::BoxFuture, stream};
-use tokio::sync::OnceCell;
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use tokio::sync::Mutex;
 use tokio_util::io::StreamReader;
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 
 use crate::{
     artifacts::{
@@ -35,6 +42,9 @@ const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(600);
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A transfer that stalls for this long is abandoned, and the next node is tried.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The retries of an interrupted transfer, which outlast the restart of an agent or a server.
+const RETRIES_MAX: usize = 40;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Fetches snapshots and imported images into the node's store. Cheap to clone.
 #[derive(Clone)]
@@ -94,7 +104,8 @@ impl Fetcher {
             request,
             resolved,
             session: self.client.session(),
-            channel: OnceCell::new(),
+            channel: Mutex::new(None),
+            is_interrupted: Arc::default(),
         })
     }
 
@@ -112,7 +123,8 @@ impl Fetcher {
                 self.resolve(namespace, &copy_name(image)).await.map_err(|_| error)?;
             }
         }
-        self.load_or(source, Box::pin(self.images.fetch_snapshot(&source.resolved, source))).await
+        let fetch = || self.images.fetch_snapshot(&source.resolved, source).boxed();
+        self.load_or(source, self.with_retries(source, &fetch)).await
     }
 
     /// Fetches the image that a sandbox from another node has run on, without a registry.
@@ -125,13 +137,15 @@ impl Fetcher {
         if snapshots::name_of(name).is_none() {
             let name = name.parse::<Reference>()?.at(digest.clone());
             let source = self.resolve(namespace, &copy_name(&name)).await?;
-            return self.images.fetch_copy(&name, &source.resolved, &source).await;
+            let fetch = || self.images.fetch_copy(&name, &source.resolved, &source).boxed();
+            return self.with_retries(&source, &fetch).await;
         }
         let source = self.resolve(namespace, name).await?;
         if source.resolved.content.iter().all(|content| content.digest != digest.as_str()) {
             return Err(Error::NotFound(name.to_owned()));
         }
-        self.images.fetch_snapshot(&source.resolved, &source).await
+        let fetch = || self.images.fetch_snapshot(&source.resolved, &source).boxed();
+        self.with_retries(&source, &fetch).await
     }
 
     /// Fetches an image that was imported on another node.
@@ -140,8 +154,32 @@ impl Fetcher {
         name: &Reference,
         source: &RemoteImage,
     ) -> Result<ImageGuard, Error> {
-        self.load_or(source, Box::pin(self.images.fetch_imported(name, &source.resolved, source)))
-            .await
+        let fetch = || self.images.fetch_imported(name, &source.resolved, source).boxed();
+        self.load_or(source, self.with_retries(source, &fetch)).await
+    }
+
+    /// Repeats a fetch that was interrupted, because clients take `ErrImagePull` as a failed start.
+    /// The blobs that have arrived are not fetched again.
+    fn with_retries<'a, 'f: 'a>(
+        &'a self,
+        source: &'a RemoteImage,
+        fetch: &'a (dyn Fn() -> BoxFuture<'f, Result<ImageGuard, Error>> + Sync),
+    ) -> BoxFuture<'a, Result<ImageGuard, Error>> {
+        Box::pin(async move {
+            for _ in 0..RETRIES_MAX {
+                let result = fetch().await;
+                if result.is_ok() || !source.is_interrupted.swap(false, Ordering::Relaxed) {
+                    return result;
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+                // The server that has relayed the blobs may be the one that is down.
+                let current = self.resolve(&source.request.namespace, &source.request.image).await;
+                let Ok(current) = current else { return result };
+                let channel = current.connect().await.ok();
+                *source.channel.lock().await = channel;
+            }
+            fetch().await
+        })
     }
 
     /// Loads the image from its index, or else fetches its layers and has it indexed.
@@ -280,7 +318,9 @@ pub(super) struct RemoteImage {
     resolved: v1::ResolvedImage,
     session: Session,
     /// A dedicated connection, so that blobs delay neither heartbeats nor watches.
-    channel: OnceCell<Channel>,
+    channel: Mutex<Option<Channel>>,
+    /// Whether a read has failed because a node or the server was unreachable.
+    is_interrupted: Arc<AtomicBool>,
 }
 
 impl RemoteImage {
@@ -304,27 +344,47 @@ impl RemoteImage {
             .is_some_and(|content| content.digest == image.digest.as_str())
     }
 
-    async fn read(&self, node: &str, digest: &str) -> io::Result<Incoming> {
+    async fn connect(&self) -> io::Result<Channel> {
+        let mut cached = self.channel.lock().await;
+        if let Some(channel) = cached.clone() {
+            return Ok(channel);
+        }
         let address = self.resolved.server_address.parse().ok();
-        let dial = || self.session.dial(ServerId(self.resolved.server_id), address.as_ref());
-        let channel = self.channel.get_or_try_init(dial).await;
-        let channel = channel.map_err(io::Error::other)?.clone();
+        let dialed = self.session.dial(ServerId(self.resolved.server_id), address.as_ref()).await;
+        let channel = dialed.map_err(|error| {
+            self.is_interrupted.store(true, Ordering::Relaxed);
+            io::Error::other(error)
+        })?;
+        Ok(cached.insert(channel).clone())
+    }
+
+    async fn read(&self, node: &str, digest: &str) -> io::Result<Incoming> {
+        let channel = self.connect().await?;
         let request = self.session.request(v1::ReadBlobRequest {
             namespace: self.request.namespace.clone(),
             image: self.request.image.clone(),
             node_name: node.to_owned(),
             digest: digest.to_owned(),
         });
-        let to_io_error = |status: tonic::Status| io::Error::other(status.message().to_owned());
         let opened = BlobsClient::new(channel).read(request).await;
-        let chunks = opened.map_err(to_io_error)?.into_inner();
-        let bytes = stream::try_unfold(chunks, move |mut chunks| async move {
+        let chunks = opened.map_err(|status| read_error(&status, &self.is_interrupted))?;
+        let state = (chunks.into_inner(), Arc::clone(&self.is_interrupted));
+        let bytes = stream::try_unfold(state, |(mut chunks, is_interrupted)| async move {
             let next = tokio::time::timeout(STALL_TIMEOUT, chunks.message()).await?;
-            let chunk = next.map_err(to_io_error)?;
-            io::Result::Ok(chunk.map(|chunk| (chunk.data, chunks)))
+            let chunk = next.map_err(|status| read_error(&status, &is_interrupted))?;
+            io::Result::Ok(chunk.map(|chunk| (chunk.data, (chunks, is_interrupted))))
         });
         Ok(Box::new(StreamReader::new(bytes.fuse().boxed())))
     }
+}
+
+/// Converts the failure of a read, and records whether it is that of a connection.
+fn read_error(status: &tonic::Status, is_interrupted: &AtomicBool) -> io::Error {
+    if [Code::Unavailable, Code::Unknown, Code::Cancelled, Code::Internal].contains(&status.code())
+    {
+        is_interrupted.store(true, Ordering::Relaxed);
+    }
+    io::Error::other(status.message().to_owned())
 }
 
 impl Peers for RemoteImage {
