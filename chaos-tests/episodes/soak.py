@@ -24,6 +24,10 @@ from pathlib import Path
 import episode
 
 MEMBERS = ["server-1", "server-2", "server-3", "node-1", "node-2"]
+# A restart would hide a leak, so these are not killed while memory is measured. The server soon leads.
+MEASURED = ["server-3", "node-2"]
+# The share of the episodes at the end during which memory is measured.
+MEASURED_SHARE = 0.4
 # The share of the episodes after which the rolling upgrade starts.
 UPGRADE_AT = 0.02
 GROWTH_MAX = 1.1
@@ -146,15 +150,15 @@ def soak(cluster: Cluster, serve_pid: int, options: argparse.Namespace) -> bool:
         due = time.monotonic()
         while not wait_until(lambda: len(run.results) == count, due - time.monotonic()):
             due = time.monotonic() + options.kill_interval
-            cluster.restart(random.choice(MEMBERS), signal.SIGKILL)
+            victims = MEMBERS
+            if len(run.results) >= count * (1 - MEASURED_SHARE):
+                victims = [member for member in MEMBERS if member not in MEASURED]
+                pids = cluster.pids() | {"serve": serve_pid}
+                samples.append({name: memory_mib(pids[name]) for name in [*MEASURED, "serve"]})
+            cluster.restart(random.choice(victims), signal.SIGKILL)
             kills += 1
             log(f"{len(run.results)} episodes have ended")
         log(f"{run.results.count(False)} of {count} episodes failed, with {kills} kills")
-
-        pids = cluster.pids() | {"serve": serve_pid}
-        pool.map(run.episode, range(count, count + options.memory_episodes))
-        while not wait_until(lambda: len(run.results) == count + options.memory_episodes, 1):
-            samples.append({name: memory_mib(pid) for name, pid in pids.items()})
     finally:
         pool.shutdown(cancel_futures=True)
     is_flat = check_memory(samples)
@@ -182,9 +186,6 @@ def main() -> int:
     parser.add_argument("image", type=Path, help="an image archive with bash")
     parser.add_argument("--release", type=Path, help="the binaries to upgrade from; default: the same")
     parser.add_argument("--episodes", type=int, default=20_000)
-    parser.add_argument(
-        "--memory-episodes", type=int, default=8_000, help="more episodes without kills, which would hide a leak"
-    )
     parser.add_argument("--threads", type=int, default=16)
     parser.add_argument("--kill-interval", type=float, default=20, metavar="SECONDS")
     parser.add_argument("--cleanup-timeout", type=float, default=300, metavar="SECONDS")
