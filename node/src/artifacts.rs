@@ -307,6 +307,11 @@ impl Images {
         self.uses().acquire(dirs.iter().filter_map(name))
     }
 
+    /// Protects all layers that the node has now.
+    pub(crate) fn hold_all_layers(&self) -> UseGuard {
+        self.uses().acquire(self.layers().names())
+    }
+
     fn hold_locked(&self, mut index: MutexGuard<'_, Index>, digest: &Digest) -> Option<ImageGuard> {
         index.touch(digest, self.now_s());
         let record = index.get(digest)?;

@@ -48,6 +48,24 @@ async fn an_image_volume_needs_its_pull_secret_and_keeps_its_image_for_the_life_
     test.succeed(&format!("image rm {image}")).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mounted_image_volume_keeps_its_layers_when_the_image_index_is_lost() {
+    let mut test = Fixture::start(1, RegistryAuth::Anonymous, "").await;
+    let image = test.push("tools:1", "first").await;
+    test.apply(&pod_with_volume("member", &image, "IfNotPresent", "")).await;
+    assert_eq!(test.sh("member", INSPECT).await, EXPECTED);
+    test.cluster.kill_node(0);
+    let index = test.cluster.node_state_dir(0).join("images/index.json");
+    fs::write(index, "{").expect("the index is writable");
+    test.cluster.start_node(0);
+    test.wait_for_image("node-1", "/tools", false).await;
+    // A removal also collects all layers that belong to no image.
+    let other = test.push("other:1", "second").await;
+    test.succeed(&format!("image pull {other}")).await;
+    test.succeed(&format!("image rm {other}")).await;
+    assert_eq!(test.sh("member", INSPECT).await, EXPECTED);
+}
+
 mod long {
     use super::*;
 

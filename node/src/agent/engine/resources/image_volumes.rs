@@ -19,13 +19,21 @@ use rustix::{
 use super::{PodResources, images::pull_failure_reason};
 use crate::{
     agent::volumes::PodVolumes,
-    artifacts::{Digest, Image, ImageGuard},
+    artifacts::{Digest, Image, ImageGuard, UseGuard},
     runtime::{Error, SandboxStore, WaitReason},
     volumes::{ImageVolume, Volumes},
 };
 
-/// The images of each pod's volumes.
-pub(super) type VolumeImages = BTreeMap<Uid, BTreeMap<Digest, ImageGuard>>;
+/// What protects each pod's volumes.
+pub(super) type VolumeImages = BTreeMap<Uid, VolumeGuards>;
+
+/// The guards of one pod's volumes.
+#[derive(Default)]
+pub(super) struct VolumeGuards {
+    pub(super) images: BTreeMap<Digest, ImageGuard>,
+    /// All layers of the node, if the index no longer says which ones a volume has mounted.
+    layers: Option<UseGuard>,
+}
 
 impl PodResources {
     /// Points the container's mounts of image volumes at the images' files. The caller must hold the
@@ -85,6 +93,9 @@ impl PodResources {
         for (pod, digest) in volumes.pinned_images() {
             if let Some(guard) = self.images.hold(&digest) {
                 self.hold_for_volume(pod, guard);
+            } else {
+                let guard = self.images.hold_all_layers();
+                self.lock_volume_images().entry(pod).or_default().layers = Some(guard);
             }
         }
     }
@@ -140,7 +151,8 @@ impl PodResources {
     }
 
     fn hold_for_volume(&self, pod: Uid, guard: ImageGuard) {
-        self.lock_volume_images().entry(pod).or_default().insert(guard.digest.clone(), guard);
+        let mut pods = self.lock_volume_images();
+        pods.entry(pod).or_default().images.insert(guard.digest.clone(), guard);
     }
 
     pub(super) fn lock_volume_images(&self) -> MutexGuard<'_, VolumeImages> {

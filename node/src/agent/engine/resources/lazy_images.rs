@@ -55,8 +55,8 @@ impl PodResources {
         for (id, allocation) in self.lock().iter() {
             allocation.image.iter().for_each(|image| check(id.pod_uid(), image));
         }
-        for (uid, images) in self.lock_volume_images().iter() {
-            images.values().for_each(|image| check(uid.clone(), image));
+        for (uid, guards) in self.lock_volume_images().iter() {
+            guards.images.values().for_each(|image| check(uid.clone(), image));
         }
         let is_reader = |uid: &Uid| failure.cgroups.contains(uid.as_str());
         if pods.keys().any(is_reader) {
