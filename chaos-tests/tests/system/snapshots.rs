@@ -365,7 +365,7 @@ async fn acknowledged_snapshots_survive_leader_and_node_loss_and_are_replicated_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_from_a_snapshot_waits_for_the_agent_that_has_its_only_copy() {
+async fn a_start_waits_for_the_agent_that_has_the_only_copy_of_its_snapshot_or_image() {
     if !requirements::is_root() {
         return;
     }
@@ -379,9 +379,15 @@ async fn a_start_from_a_snapshot_waits_for_the_agent_that_has_its_only_copy() {
 
     cluster.kill_node(0);
     let copy = Sandbox::create(&client, sleeper("copy", &image("saved"), "node-2")).await.unwrap();
-    let outage = tokio::time::timeout(Duration::from_secs(2), copy.wait_ready(WAIT_TIMEOUT)).await;
-    assert!(outage.is_err(), "the start did not wait: {:?}", outage.map(Result::err));
+    let fresh = sleeper("fresh", shell_image::NAME, "node-2");
+    let fresh = Sandbox::create(&client, fresh).await.unwrap();
+    for sandbox in [&copy, &fresh] {
+        let outage = tokio::time::timeout(Duration::from_secs(1), sandbox.wait_ready(WAIT_TIMEOUT));
+        let outage = outage.await;
+        assert!(outage.is_err(), "the start did not wait: {:?}", outage.map(Result::err));
+    }
     cluster.start_node(0);
+    fresh.wait_ready(WAIT_TIMEOUT).await.unwrap();
     copy.wait_ready(WAIT_TIMEOUT).await.unwrap();
     assert_eq!(shell(&copy, "cat /file").await.unwrap(), "one\n");
 }

@@ -43,8 +43,10 @@ const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A transfer that stalls for this long is abandoned, and the next node is tried.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The retries of an interrupted transfer, which outlast the restart of an agent or a server.
-const RETRIES_MAX: usize = 40;
+const RETRIES_MAX: u32 = 40;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long the retries take in all.
+pub(super) const RETRY_PERIOD: Duration = RETRY_DELAY.saturating_mul(RETRIES_MAX);
 
 /// Fetches snapshots and imported images into the node's store. Cheap to clone.
 #[derive(Clone)]
@@ -98,8 +100,15 @@ impl Fetcher {
     pub(super) async fn resolve(&self, namespace: &str, image: &str) -> Result<RemoteImage, Error> {
         let request =
             v1::ResolveImageRequest { namespace: namespace.to_owned(), image: image.to_owned() };
-        let resolved = self.client.resolve_image(request.clone()).await;
-        let resolved = resolved.map_err(|error| Error::Snapshot(error.to_string()))?;
+        let mut retries = 0;
+        let resolved = loop {
+            match self.client.resolve_image(request.clone()).await {
+                // A node has the image, but its agent has not described it.
+                Err(boss_client::Error::Precondition(_)) if retries < RETRIES_MAX => retries += 1,
+                result => break result.map_err(|error| Error::Snapshot(error.to_string()))?,
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        };
         Ok(RemoteImage {
             request,
             resolved,

@@ -7,6 +7,7 @@ use boss_sandbox::{Spec, container::Container};
 
 use super::PodResources;
 use crate::{
+    agent::snapshots::RETRY_PERIOD,
     artifacts::{self, Image, ImageGuard, Reference},
     runtime::{Error, SandboxStore},
 };
@@ -48,8 +49,8 @@ impl PodResources {
     ) -> Option<Result<ImageGuard, artifacts::Error>> {
         let fetcher = self.fetcher.as_ref()?;
         let image = name.to_string();
-        let resolved =
-            tokio::time::timeout(RESOLVE_TIMEOUT, fetcher.resolve(&spec.namespace, &image));
+        let resolving = fetcher.resolve(&spec.namespace, &image);
+        let resolved = tokio::time::timeout(RESOLVE_TIMEOUT + RETRY_PERIOD, resolving);
         let source = resolved.await.ok()?.ok()?;
         Some(fetcher.fetch_imported(name, &source).await)
     }
