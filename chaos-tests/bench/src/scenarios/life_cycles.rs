@@ -3,19 +3,20 @@
 
 mod counters;
 
-use std::{
-    sync::atomic::{AtomicU32, Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
+use boss_base::tasks::Tasks;
 use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     manifests::{NAMESPACE, with_requests},
 };
-use boss_client::{Client, Query, Sandbox, Watch, sandbox, watch::Item};
+use boss_client::{
+    Client, PendingWrite, Query, Sandbox, Watch, WriteStreamOptions, sandbox, watch::Item,
+};
 use boss_proto::{
     kind::Kind,
-    v1::{Expiry, QueueRequest},
+    object::Resource,
+    v1::{Expiry, Pod, QueueRequest},
 };
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, timeout};
@@ -26,6 +27,7 @@ use super::{Environment, scheduling::wait_for_idle};
 /// The addresses of a node's four pod ranges. Its CPU and memory would hold more sandboxes.
 const PODS_PER_NODE_MAX: u64 = 4 * 1_021;
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(180);
+const STANDING_BATCH: u32 = 1_000;
 const EXPIRY_SECONDS: u32 = 24 * 60 * 60;
 
 /// The parameters of the life cycle benchmark.
@@ -72,7 +74,8 @@ pub async fn measure_life_cycles(
     let clients: Vec<&Client> = connections.iter().cycle().take(load.clients as usize).collect();
     let mut standing = 0;
     for size in load.standing {
-        run_all(&clients, false, |started| started < size - standing).await?;
+        let started = start_standing(&connections[0], size - standing).await;
+        started.map_err(|error| format!("a standing sandbox failed: {error}"))?;
         standing = size;
         wait_for_idle(&cluster).await;
         let costs =
@@ -89,7 +92,7 @@ async fn measure(cluster: &Cluster, clients: &[&Client], time: Duration) -> Resu
     let before = Counters::read(cluster).await?;
     let start = Instant::now();
     let count = tokio::select! {
-        count = run_all(clients, true, |_| start.elapsed() < time) => count?,
+        count = run_all(clients, time) => count?,
         problem = count_changes(&mut events, &mut event_writes) => return Err(problem),
     };
     let rate = f64::from(count) / start.elapsed().as_secs_f64();
@@ -97,46 +100,59 @@ async fn measure(cluster: &Cluster, clients: &[&Client], time: Duration) -> Resu
     Ok(format!("{count} life cycles, {rate:.0} per second; for each:\n{costs}"))
 }
 
-/// Runs sandboxes from all clients while `should_start` accepts their number, and returns it.
-async fn run_all(
-    clients: &[&Client],
-    exits: bool,
-    should_start: impl Fn(u32) -> bool,
-) -> Result<u32, String> {
-    let started = &AtomicU32::new(0);
-    let should_start = &should_start;
-    let loops = clients.iter().map(|client| async move {
-        while should_start(started.load(Ordering::Relaxed)) {
-            started.fetch_add(1, Ordering::Relaxed);
-            let name = format!("s{:016x}", rand::random::<u64>());
-            let result = timeout(SANDBOX_TIMEOUT, Box::pin(run(client, &name, exits))).await;
-            let result = result.map_err(|_| format!("sandbox {name} timed out"))?;
-            result.map_err(|error| format!("sandbox {name}: {error}"))?;
+/// Starts sandboxes that keep running. Pipelined writes take a third of the time of the SDK's calls.
+async fn start_standing(client: &Client, count: u32) -> Result<(), sandbox::Error> {
+    let stream = client.write_stream(&Tasks::new(), WriteStreamOptions::default());
+    for first in (0..count).step_by(STANDING_BATCH as usize) {
+        let mut writes = Vec::new();
+        for _ in 0..STANDING_BATCH.min(count - first) {
+            writes.push(stream.create(pod().into_object()).await?);
         }
-        Ok::<(), String>(())
-    });
-    try_join_all(loops).await?;
-    Ok(started.load(Ordering::Relaxed))
+        try_join_all(writes.into_iter().map(PendingWrite::answer)).await?;
+        // The queue starts this one last, so the nodes do not fall behind.
+        let last = Sandbox::create(client, pod()).await?;
+        last.wait_started().await?;
+        last.delete(None).await?;
+    }
+    Ok(())
 }
 
-/// Starts a sandbox with the requests of E2B's API. If it `exits`, waits for that and deletes it.
-async fn run(client: &Client, name: &str, exits: bool) -> Result<(), sandbox::Error> {
-    let pod = sandbox::pod(NAMESPACE, name, "example.com/none", sandbox::IDLE_COMMAND);
+/// Runs one life cycle after another from each client for this time, and returns their number.
+async fn run_all(clients: &[&Client], time: Duration) -> Result<u32, String> {
+    let end = Instant::now() + time;
+    let loops = clients.iter().map(|client| async move {
+        let mut count = 0;
+        while Instant::now() < end {
+            let result = timeout(SANDBOX_TIMEOUT, Box::pin(run(client))).await;
+            let result = result.map_err(|_| "a sandbox timed out".to_owned())?;
+            result.map_err(|error| format!("a sandbox failed: {error}"))?;
+            count += 1;
+        }
+        Ok::<u32, String>(count)
+    });
+    Ok(try_join_all(loops).await?.into_iter().sum())
+}
+
+/// Starts a sandbox, waits for its exit, and deletes it.
+async fn run(client: &Client) -> Result<(), sandbox::Error> {
+    let mut pod = pod();
+    let annotations = &mut pod.metadata.get_or_insert_default().annotations;
+    annotations.insert("boss.dev/simulated-exit".to_owned(), "true".to_owned());
+    let sandbox = Sandbox::create(client, pod).await?;
+    let running = sandbox.wait_started().await?;
+    sandbox.wait_exit_after(&running).await?;
+    sandbox.remove(None).await
+}
+
+/// Returns a pod with the requests of E2B's API.
+fn pod() -> Pod {
+    let name = format!("s{:016x}", rand::random::<u64>());
+    let pod = sandbox::pod(NAMESPACE, &name, "example.com/none", sandbox::IDLE_COMMAND);
     let mut pod = with_requests(pod, "10m", "32Mi");
     let spec = pod.spec.get_or_insert_default();
     spec.queue = Some(QueueRequest::default());
     spec.expiry = Some(Expiry { after_seconds: EXPIRY_SECONDS, ..Expiry::default() });
-    if exits {
-        let annotations = &mut pod.metadata.get_or_insert_default().annotations;
-        annotations.insert("boss.dev/simulated-exit".to_owned(), "true".to_owned());
-    }
-    let sandbox = Sandbox::create(client, pod).await?;
-    let running = sandbox.wait_started().await?;
-    if exits {
-        Box::pin(sandbox.wait_exit_after(&running)).await?;
-        Box::pin(sandbox.remove(None)).await?;
-    }
-    Ok(())
+    pod
 }
 
 /// Counts the events of a watch. Returns only on an error.
