@@ -5,6 +5,7 @@ pub mod annotations;
 pub mod apply;
 pub mod catalog;
 mod claims;
+mod clock_hand;
 pub mod credentials;
 mod decide;
 pub mod digest;

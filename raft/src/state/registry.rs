@@ -17,6 +17,7 @@ use rpds::RedBlackTreeMapSync;
 
 use super::{
     catalog::Catalog,
+    clock_hand::ClockHand,
     credentials::Revocations,
     digest::Digest,
     feasible::NodeUsage,
@@ -68,8 +69,7 @@ pub struct Registry {
     objects: Objects,
     pods: ByNode,
     pod_count: usize,
-    /// The last pod that [`Registry::evict_decoded_pods`] visited.
-    clock_hand: Option<Arc<Key>>,
+    clock_hand: ClockHand,
     owners: Owners,
     indexes: Indexes,
     ledger: QuotaLedger,
@@ -95,10 +95,6 @@ pub struct Registry {
 /// A full entry of single writes adds fewer, so the backlog shrinks. Evicting this many takes about
 /// a millisecond.
 const AGED_PER_ENTRY_MAX: usize = 2 * COMMAND_OPERATIONS_MAX;
-
-/// The number of pods that [`Registry::evict_decoded_pods`] visits per change. Under load, about
-/// one in this many pods is decoded.
-const PODS_VISITED_PER_CHANGE: usize = 8;
 
 type Epochs = Ordered<String, Revision>;
 
@@ -446,26 +442,32 @@ impl Registry {
         record
     }
 
-    /// In a large cluster, drops the decoded form of some pods that were not written recently. Pods
-    /// are visited round-robin, as in the CLOCK cache eviction algorithm.
+    /// In a large cluster, drops the decoded form of some pods that were not written recently.
     pub(super) fn evict_decoded_pods(&mut self, changes: usize) {
-        let max = self.limits.decoded_pods_max;
-        if self.pod_count <= max || changes == 0 {
+        if self.pod_count <= self.limits.decoded_pods_max || changes == 0 {
+            return;
+        }
+        let visits = self.clock_hand.take_visits(changes, self.pod_count);
+        if visits == 0 {
             return;
         }
         let first = Key::new(Kind::Pod, "", "");
-        let visits = changes * PODS_VISITED_PER_CHANGE;
-        let after = self.clock_hand.as_deref().unwrap_or(&first);
+        let after = self.clock_hand.last.as_deref().unwrap_or(&first);
         let visited: Vec<_> = self.list_after(after, Kind::Pod, None).take(visits).collect();
-        let hand = visited.get(visits - 1).map(|last| Arc::new(last.key.clone()));
-        let is_old = |pod: &Record| self.revision.0.saturating_sub(pod.revision.0) > max as u64;
-        let evictable = visited.into_iter().filter(|pod| !pod.is_encoded_only() && is_old(pod));
+        let last = visited.get(visits - 1).map(|last| Arc::new(last.key.clone()));
+        let evictable =
+            visited.into_iter().filter(|pod| !pod.is_encoded_only() && !self.is_recent(pod));
         let encoded: Vec<_> = evictable.map(Record::to_encoded_only).collect();
-        self.clock_hand = hand;
+        self.clock_hand.last = last;
+        self.clock_hand.record_evictions(encoded.len());
         for record in encoded {
             self.pods.replace_record(&record);
             self.objects.insert(record);
         }
+    }
+
+    fn is_recent(&self, pod: &Record) -> bool {
+        self.revision.0.saturating_sub(pod.revision.0) <= self.limits.decoded_pods_max as u64
     }
 
     /// Installs all objects at once into an empty registry.
@@ -485,6 +487,10 @@ impl Registry {
             Some(record) => self.objects.insert(record),
             None => self.objects.remove(key),
         };
+        if key.kind == Kind::Pod && self.pod_count > self.limits.decoded_pods_max {
+            let was_recent = previous.as_ref().is_some_and(|pod| self.is_recent(pod));
+            self.clock_hand.record_write(was_recent, after.is_some());
+        }
         self.update_derived(key, previous.as_ref(), after);
         previous
     }
