@@ -4,7 +4,12 @@
 
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
-use boss_proto::{key::Key, kind::Kind, selector::Field};
+use boss_proto::{
+    intent::{PodPhase, SandboxClass},
+    key::Key,
+    kind::Kind,
+    selector::Field,
+};
 use rpds::HashTrieMapSync;
 
 use super::{objects::Tree, record::Record};
@@ -51,9 +56,15 @@ impl Default for Indexes {
 }
 
 impl Indexes {
-    /// Whether this value of the field is indexed.
+    /// Whether this value of the field is indexed. Those of most pods are not: their index would be
+    /// as large as the registry, and would hardly shorten a scan.
     pub(super) fn is_indexed(field: Field, value: &str) -> bool {
-        INDEXED.contains(&field) && (field != Field::NodeName || value.is_empty())
+        match field {
+            Field::NodeName => value.is_empty(),
+            Field::Phase => value != PodPhase::Running.as_str(),
+            Field::Class => value != SandboxClass::Container.as_str(),
+            _ => INDEXED.contains(&field),
+        }
     }
 
     /// The indexed fields, to be looked up in a selector.

@@ -10,7 +10,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     limits::OBJECT_BYTES_MAX,
-    selector::Selector,
+    selector::{Field, Selector},
     v1::{self, ObjectMeta, object::Body},
 };
 use bytes::Bytes;
@@ -262,6 +262,10 @@ impl Record {
     pub fn matches(&self, selector: &Selector) -> bool {
         if selector.fields.is_empty() {
             return selector.is_empty() || self.matches_label_selector(&selector.labels);
+        }
+        let phase = selector.fields.exact(Field::Phase);
+        if phase.is_some_and(|phase| self.is_pod_matching(|pod| pod.phase.as_str() != phase)) {
+            return false;
         }
         self.visit(|object| selector.matches(object))
     }

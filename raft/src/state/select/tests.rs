@@ -91,7 +91,7 @@ fn a_field_selector_examines_only_matching_objects() {
     assert_exact("spec.nodeName=", 1_000);
     assert_exact("status.phase=Failed", 200);
     assert_exact("metadata.ownerReferences.uid=owner-5", 10);
-    assert_exact("class=container", 2_500);
+    assert_exact("class=process", 7_500);
     assert_exact("status.phase=Unknown", 0);
     assert_exact("metadata.name=p00007,metadata.namespace=ns1", 1);
     // The narrowest index is used, and the other requirements filter its candidates.
@@ -157,8 +157,7 @@ fn pagination_works_across_several_label_sets() {
 #[test]
 fn pagination_works_for_every_source() {
     let state = state_with_pods(1_000);
-    for fields in
-        ["", "spec.nodeName=n7", "status.phase=Running", "class=container", "spec.nodeName="]
+    for fields in ["", "spec.nodeName=n7", "status.phase=Failed", "class=process", "spec.nodeName="]
     {
         let selector = Selector::parse(Kind::Pod, "", fields).unwrap();
         for namespace in [None, Some("ns1")] {
@@ -232,10 +231,10 @@ proptest! {
     fn field_indexes_match_a_full_scan(steps in vec(step(), 1..80)) {
         let run = Run::from_steps(&steps, Limits::default());
         for view in &run.views {
-            for fields in ["spec.nodeName=n1", "spec.nodeName=", "status.phase=Pending", "class=process"] {
+            for fields in ["spec.nodeName=n1", "spec.nodeName=", "status.phase=Pending", "status.phase=Running", "class=process"] {
                 let selector = Selector::parse(Kind::Pod, "", fields).unwrap();
                 let selects = |record: &&Arc<Record>| selector.matches(&record.object);
-                let found: Vec<_> = view.candidates(Kind::Pod, None, &selector, None).filter(selects).collect();
+                let found: Vec<_> = view.candidates(Kind::Pod, None, &selector, None).filter(|pod| pod.matches(&selector)).collect();
                 prop_assert_eq!(found, view.list(Kind::Pod, None).filter(selects).collect::<Vec<_>>());
             }
         }
