@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 
 /// A 128-bit hash. Items can be added and removed, and the same set of items always gives the same
 /// sum.
@@ -14,13 +14,13 @@ impl Digest {
     /// Hashes one item. The length of each part is included, so that `ab, c` differs from `a, bc`.
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
-        let mut hasher = Sha256::new();
+        let mut hasher = Context::new(&SHA256);
         for part in parts {
-            hasher.update((part.len() as u64).to_le_bytes());
+            hasher.update(&(part.len() as u64).to_le_bytes());
             hasher.update(part);
         }
         let mut half = [0; 16];
-        half.copy_from_slice(&hasher.finalize()[..16]);
+        half.copy_from_slice(&hasher.finish().as_ref()[..16]);
         Self(u128::from_le_bytes(half))
     }
 
@@ -66,6 +66,11 @@ mod tests {
         assert_eq!(a.plus(b), b.plus(a));
         assert_eq!(a.plus(b).minus(b), a);
         assert_ne!(Digest::of(&[b"ab", b"c"]), Digest::of(&[b"a", b"bc"]));
+        assert_eq!(
+            a.to_string(),
+            "9d79eb2321813d4cf655a58bc82161ae",
+            "the hash is stored, and compared between releases"
+        );
         assert_eq!(Digest::from_bytes(&a.to_bytes()), Some(a));
     }
 }
