@@ -11,7 +11,7 @@ use boss_proto::{
 use serde_json::json;
 
 use super::{Error, NotStarted, NotStartedReason, Progress, Sandbox};
-use crate::{Client, Detail, HeldLease, LeaseOptions};
+use crate::{Client, Detail, HeldLease, LeaseOptions, Watch};
 
 /// How long the requests of a client that has died stay in the queue.
 const LEASE_DURATION: Duration = Duration::from_secs(30);
@@ -90,7 +90,7 @@ impl Sandbox {
             Some(origin) => origin.clone(),
             None => self.pod().await?,
         };
-        Box::pin(self.wait_in_queue(pod)).await
+        Box::pin(self.wait_in_queue(&mut None, pod)).await
     }
 
     /// Withdraws a request to resume the pod. To withdraw a new pod, delete it.
@@ -117,11 +117,16 @@ impl Sandbox {
         match Box::pin(self.patch(&pod, &patch)).await {
             // Older servers do not know the field.
             Err(Error::Api(crate::Error::Invalid { .. })) => Ok(pod),
-            queued => Box::pin(self.wait_in_queue(queued?)).await,
+            queued => Box::pin(self.wait_in_queue(&mut None, queued?)).await,
         }
     }
 
-    pub(super) async fn wait_in_queue(&self, queued: v1::Pod) -> Result<v1::Pod, Error> {
+    /// Waits until the pod has left the queue. The caller can continue the `watch`.
+    pub(super) async fn wait_in_queue(
+        &self,
+        watch: &mut Option<Box<Watch>>,
+        queued: v1::Pod,
+    ) -> Result<v1::Pod, Error> {
         let Some(request) = queue::request(&queued) else { return Ok(queued) };
         let clock = self.client.clock();
         let timeout = Duration::from_secs(request.timeout_seconds.into());
@@ -131,7 +136,7 @@ impl Sandbox {
             (queue::request(pod).is_none() || PodPhase::of(pod).is_terminal()).then(|| pod.clone())
         };
         let left = tokio::select! {
-            left = Box::pin(self.watch_until(&queued, has_left)) => left,
+            left = Box::pin(self.continue_watch(watch, &queued, has_left)) => left,
             never = Box::pin(self.poll_position(timeout, &mut position)) => match never {},
         };
         let has_timed_out = queue::deadline_ms(request).is_some_and(|deadline_ms| {

@@ -10,7 +10,7 @@ use super::{
     version_of,
 };
 use crate::{
-    Query,
+    Query, Watch,
     watch::{EventKind, Item},
 };
 
@@ -23,13 +23,24 @@ impl Sandbox {
     pub async fn watch_until<T>(
         &self,
         known: &v1::Pod,
+        check: impl FnMut(&v1::Pod) -> Option<T>,
+    ) -> Result<T, Error> {
+        self.continue_watch(&mut None, known, check).await
+    }
+
+    /// Like `watch_until`, with the watch that has delivered `known`, if there is one.
+    pub(super) async fn continue_watch<T>(
+        &self,
+        watch: &mut Option<Box<Watch>>,
+        known: &v1::Pod,
         mut check: impl FnMut(&v1::Pod) -> Option<T>,
     ) -> Result<T, Error> {
         if let Some(value) = check(known) {
             return Ok(value);
         }
         let query = Query::all(Kind::Pod).in_namespace(&*self.key.namespace).named(&*self.key.name);
-        let mut watch = self.client.watch_after(query, Revision(version_of(known)));
+        let open = || Box::new(self.client.watch_after(query, Revision(version_of(known))));
+        let watch = watch.get_or_insert_with(open);
         loop {
             let object = match watch.next().await? {
                 Item::Restarted { mut objects, .. } => objects.pop().ok_or_else(Error::deleted)?,
@@ -116,8 +127,9 @@ impl Sandbox {
         stage_of: impl Fn(&v1::Pod) -> Stage,
     ) -> Result<v1::Pod, Error> {
         let mut last_reported = String::new();
-        let initial = Box::pin(self.wait_in_queue(initial.clone())).await.map(Box::new)?;
-        let reached = self.watch_until(&initial, |pod| match stage_of(pod) {
+        let watch = &mut None;
+        let initial = Box::pin(self.wait_in_queue(watch, initial.clone())).await.map(Box::new)?;
+        let reached = self.continue_watch(watch, &initial, |pod| match stage_of(pod) {
             Stage::Reached => Some(Ok(pod.clone())),
             Stage::Unreachable(error) => Some(Err(error)),
             Stage::Waiting(reason) => {
