@@ -1,10 +1,7 @@
 //! The pod addresses of a node with many pods. Its Node object lists them only now and then, so the
 //! statuses of its pods supply the changes in between. Pure.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    net::Ipv4Addr,
-};
+use std::{collections::HashMap, net::Ipv4Addr};
 
 use boss_proto::prefix::Prefix;
 use boss_raft::state::Record;
@@ -16,7 +13,8 @@ pub(super) struct DenseNode {
     ranges: Vec<Prefix>,
     /// Numbers the namespaces, so that `uses` holds no strings.
     namespaces: HashMap<String, usize>,
-    uses: BTreeMap<(Ipv4Addr, usize), Use>,
+    /// Sorted. All are read twice a second, which costs more than the insertions.
+    uses: Vec<((Ipv4Addr, usize), Use)>,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -27,12 +25,13 @@ struct Use {
 
 impl DenseNode {
     pub(super) fn new(ranges: Vec<Prefix>, listed: Addresses) -> Self {
-        let mut node = Self { ranges, namespaces: HashMap::new(), uses: BTreeMap::new() };
+        let mut node = Self { ranges, namespaces: HashMap::new(), uses: Vec::new() };
         for (index, (namespace, addresses)) in listed.into_iter().enumerate() {
             node.namespaces.insert(namespace, index);
             let listed = Use { is_listed: true, running_pods: 0 };
             node.uses.extend(addresses.into_iter().map(|address| ((address, index), listed)));
         }
+        node.uses.sort_unstable_by_key(|(key, _)| *key);
         node
     }
 
@@ -43,10 +42,14 @@ impl DenseNode {
         let Some(address) = address.filter(is_own) else { return false };
         let next = self.namespaces.len();
         let key = (address, *self.namespaces.entry(pod.key.namespace.clone()).or_insert(next));
-        let used = self.uses.entry(key).or_default();
+        let index = self.uses.binary_search_by_key(&key, |(key, _)| *key).unwrap_or_else(|index| {
+            self.uses.insert(index, (key, Use::default()));
+            index
+        });
+        let (_, used) = &mut self.uses[index];
         used.running_pods += change;
         if *used == Use::default() {
-            self.uses.remove(&key);
+            self.uses.remove(index);
         }
         true
     }
@@ -54,9 +57,8 @@ impl DenseNode {
     /// Returns the addresses by namespace. A running pod overrides the list. If pods of several
     /// namespaces report one address, a status is outdated or forged, and the list decides among them.
     pub(super) fn addresses(&self) -> Addresses {
-        let uses: Vec<_> = self.uses.iter().collect();
         let mut lists = vec![Vec::new(); self.namespaces.len()];
-        for users in uses.chunk_by(|(left, _), (right, _)| left.0 == right.0) {
+        for users in self.uses.chunk_by(|(left, _), (right, _)| left.0 == right.0) {
             let running = users.iter().filter(|(_, used)| used.running_pods > 0).count();
             let owner = users.iter().find(|(_, used)| {
                 running == 0 || (used.running_pods > 0 && (running == 1 || used.is_listed))
