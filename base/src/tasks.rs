@@ -15,7 +15,11 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
-use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::watch,
+    task::AbortHandle,
+};
 use tokio_util::sync::CancellationToken;
 
 /// The reaction to a task that exits before it was asked to stop.
@@ -355,6 +359,16 @@ impl TaskGuard {
             }
             Ok(()) => None,
         }
+    }
+}
+
+/// Runs work on this thread. If it is slow, another thread takes over this worker's tasks.
+pub fn hand_off_if<T>(is_slow: bool, work: impl FnOnce() -> T) -> T {
+    let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    if is_slow && Handle::try_current().is_ok_and(has_threads) {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 

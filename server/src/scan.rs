@@ -1,7 +1,7 @@
 //! Keeps long scans of the registry from blocking the threads that serve requests.
 
+use boss_base::tasks::hand_off_if;
 use boss_raft::state::View;
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// In a registry with fewer objects, no scan takes long enough to justify a thread handoff.
 const SCAN_OBJECTS_MIN: usize = 10_000;
@@ -10,16 +10,6 @@ const SCAN_OBJECTS_MIN: usize = 10_000;
 /// worker's tasks, so that requests and heartbeats are not delayed.
 pub(crate) fn scan<T>(view: &View, work: impl FnOnce() -> T) -> T {
     hand_off_if(view.len() >= SCAN_OBJECTS_MIN, work)
-}
-
-/// Runs work on this thread. If it is slow, another thread takes over this worker's tasks.
-pub(crate) fn hand_off_if<T>(is_slow: bool, work: impl FnOnce() -> T) -> T {
-    let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    if is_slow && Handle::try_current().is_ok_and(has_threads) {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
-    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use boss_base::{
     cached,
     clock::{Clock, SystemClock},
     stage_cpu::StageCpu,
-    tasks::Tasks,
+    tasks::{Tasks, hand_off_if},
 };
 use boss_proto::ids::ClusterId;
 use futures_util::{Stream, StreamExt};
@@ -45,6 +45,8 @@ use crate::{
 /// The maximum number of entries per published view. A higher value needs fewer views; a lower one
 /// responds sooner.
 const ENTRIES_PER_VIEW_MAX: usize = 64;
+/// Applying this many operations takes milliseconds, for which heartbeats must not wait.
+const SLOW_BATCH_OPERATIONS: usize = 256;
 /// The changes of a typical write: the object, its event and the request id.
 const CHANGES_PER_WRITE: usize = 3;
 
@@ -429,7 +431,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 exporter.wait_for_capacity().await;
             }
             static CPU: LazyLock<StageCpu> = LazyLock::new(|| StageCpu::new("apply"));
-            CPU.measure(|| self.apply_batch(batch))?;
+            let operations = batch.iter().flatten().map(|(entry, _)| match &entry.payload {
+                EntryPayload::Normal(proposal) => proposal.command().operations.len(),
+                EntryPayload::Membership(_) | EntryPayload::Blank => 0,
+            });
+            let is_slow = operations.sum::<usize>() >= SLOW_BATCH_OPERATIONS;
+            hand_off_if(is_slow, || CPU.measure(|| self.apply_batch(batch)))?;
         }
         Ok(())
     }

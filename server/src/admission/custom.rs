@@ -27,7 +27,7 @@ const LARGE_BYTES_MIN: usize = 16 * 1024;
 /// Runs a step of admission on `bytes` of JSON. A large object or schema takes long enough to delay
 /// the leader's heartbeats.
 pub(super) fn run_step<T>(bytes: usize, step: impl FnOnce() -> T) -> T {
-    crate::scan::hand_off_if(bytes >= LARGE_BYTES_MIN, step)
+    boss_base::tasks::hand_off_if(bytes >= LARGE_BYTES_MIN, step)
 }
 
 impl From<ConversionRequest> for Call {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use boss_base::clock::Clock;
+use boss_base::{clock::Clock, tasks::hand_off_if};
 use boss_proto::{
     ids::NodeName,
     kind::Kind,
@@ -19,7 +19,6 @@ use crate::{
     auth::Identity,
     error::Error,
     reads::{Consistency, Reads},
-    scan::hand_off_if,
     sessions::Sessions,
 };
 

@@ -54,7 +54,7 @@ impl Program {
         if let Some(program) = lock().get(&key) {
             return Ok(Arc::clone(program));
         }
-        let program = Arc::new(crate::scan::hand_off_if(true, || Self::compile(spec))?);
+        let program = Arc::new(boss_base::tasks::hand_off_if(true, || Self::compile(spec))?);
         let mut cache = lock();
         if cache.len() >= CACHED_MAX {
             cache.clear();

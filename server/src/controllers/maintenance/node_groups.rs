@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use boss_base::clock::Clock;
+use boss_base::{clock::Clock, tasks::hand_off_if};
 use boss_proto::{
     ids::NodeName,
     intent::TaintEffect,
@@ -22,7 +22,6 @@ use crate::{
         was_written,
     },
     pki::record::issued,
-    scan::hand_off_if,
     scheduler::{
         Cluster,
         node_groups::{Planner, ScalingPlan, finish_start},
