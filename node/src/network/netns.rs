@@ -159,6 +159,9 @@ fn connect(host: &Host, number: u32, handles: &NetnsHandles) -> io::Result<()> {
     // listeners on that address.
     let conf = Path::new("/proc/sys/net/ipv4/conf").join(&name);
     fs::write(conf.join("route_localnet"), "1")?;
+    // The host needs no link-local address here, and removing one scans the whole conntrack table.
+    // The file is missing without IPv6.
+    let _ = fs::write(Path::new("/proc/sys/net/ipv6/conf").join(&name).join("addr_gen_mode"), "1");
     host.netlink.apply(host_side_changes(host, number, link))?;
     let pod_link = index_of(POD_LINK_NAME, &handles.socket)?;
     handles.netlink.apply(pod_side_changes(pod_link, &pod, &node, host.has_v6))

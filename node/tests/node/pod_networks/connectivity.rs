@@ -20,6 +20,9 @@ fn a_pod_has_its_own_address_and_is_reachable_there() {
         let other_address = node.runtime.address(&other.id.pod_uid()).unwrap();
         assert_eq!(output, format!("{other_address}\n{other_address}\tother\nweb"));
         assert_ne!(other_address, address);
+        let link = node.networks.link(&web.id.pod_uid()).unwrap();
+        let ipv6 = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default();
+        assert!(!ipv6.contains(&link), "the host's end has no link-local address: {ipv6}");
     });
 }
 
