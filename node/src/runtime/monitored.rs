@@ -12,6 +12,7 @@ mod pod_hibernation;
 mod resize;
 mod retained_files;
 mod state;
+mod stop_limit;
 mod store;
 mod suspended;
 mod sweep;
@@ -248,8 +249,11 @@ impl Monitored {
     }
 
     async fn stop_sandbox(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
-        self.resume_for_stop(id, grace).await;
-        self.request_stop(id, grace).await
+        let stop = Box::pin(async {
+            self.resume_for_stop(id, grace).await;
+            self.request_stop(id, grace).await
+        });
+        stop_limit::run_in_slot(&stop_limit::STOP_SLOTS, stop).await
     }
 
     async fn request_stop(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
