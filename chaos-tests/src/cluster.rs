@@ -110,7 +110,7 @@ impl Cluster {
             for index in 0..self.nodes.len() {
                 self.start_node(index);
             }
-            Box::pin(self.wait_for_apply_version()).await;
+            self.wait_for_apply_version().await;
             for index in 0..self.nodes.len() {
                 self.wait_for_node(index).await;
             }

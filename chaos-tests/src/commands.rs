@@ -48,22 +48,20 @@ pub async fn run_under_faults(cluster: &mut Cluster) -> Vec<CheckResult> {
         .expect("failed to create the pod");
     cluster.wait_for_phase(POD, "Running").await;
     let ledger = cluster.dir().join("ledger");
-    let (run_verdict, output_verdict) =
-        match Box::pin(run_rounds(cluster, &ledger.display().to_string())).await {
-            Ok(readings) => {
-                let runs = std::fs::read_to_string(&ledger).unwrap_or_default();
-                let runs: Vec<String> = runs.lines().map(str::to_owned).collect();
-                let expected: String = (0..LINES).map(|line| line.to_string() + "\n").collect();
-                (
-                    commands::check_runs(&readings, &runs),
-                    commands::check_output(&readings, &expected),
-                )
-            }
-            Err(error) => {
-                let unknown = Verdict::Unknown(format!("a client gave up: {error}"));
-                (unknown.clone(), unknown)
-            }
-        };
+    let (run_verdict, output_verdict) = match run_rounds(cluster, &ledger.display().to_string())
+        .await
+    {
+        Ok(readings) => {
+            let runs = std::fs::read_to_string(&ledger).unwrap_or_default();
+            let runs: Vec<String> = runs.lines().map(str::to_owned).collect();
+            let expected: String = (0..LINES).map(|line| line.to_string() + "\n").collect();
+            (commands::check_runs(&readings, &runs), commands::check_output(&readings, &expected))
+        }
+        Err(error) => {
+            let unknown = Verdict::Unknown(format!("a client gave up: {error}"));
+            (unknown.clone(), unknown)
+        }
+    };
     vec![
         CheckResult { guarantee: commands::RUNS_ONCE, verdict: run_verdict },
         CheckResult { guarantee: commands::NO_GAP, verdict: output_verdict },
@@ -83,7 +81,7 @@ async fn run_rounds(cluster: &mut Cluster, ledger: &str) -> Result<Vec<CommandOu
             async move {
                 tokio::time::sleep(START_SPACING * call as u32).await;
                 let id = format!("c{round}-{}", call / servers);
-                Box::pin(start_and_read(client, id, ledger, output_seen_tx)).await
+                start_and_read(client, id, ledger, output_seen_tx).await
             }
         });
         let nemesis = async {

@@ -43,8 +43,8 @@ impl Docker {
             let placement = Placement::Isolated(Isolation::default());
             let spec = Spec { servers: 1, nodes, placement, ..Spec::default() };
             let test = async || {
-                let mut docker = Box::pin(Self::start(spec)).await;
-                Box::pin(scenario(&mut docker)).await;
+                let mut docker = Self::start(spec).await;
+                scenario(&mut docker).await;
             };
             net::in_new_namespaces(test).expect("root can create a network namespace");
         }

@@ -104,7 +104,7 @@ pub fn unsupported_reason() -> Option<String> {
 /// Runs a plan on a new cluster. After a fault, `report` has the commands and all logs.
 pub fn run(plan: Plan<'_>, report: &Path) -> io::Result<Outcome> {
     let (outcome, directory) = net::in_new_namespaces(async || {
-        let mut world = Box::pin(World::start(plan.has_microvms())).await?;
+        let mut world = World::start(plan.has_microvms()).await?;
         let mut steps = Vec::new();
         let result = AssertUnwindSafe(run_steps(&mut world, plan, &mut steps)).catch_unwind().await;
         // The harness panics if a server or a node does not return.
@@ -150,7 +150,7 @@ async fn run_step(world: &mut World, step: Step, done: &mut Vec<Step>) -> Result
     done.push(step);
     world.note(step);
     (step.operation.run)(world, step).await?;
-    Box::pin(checks::after_step(world, step)).await
+    checks::after_step(world, step).await
 }
 
 /// Removes steps from a failed run for as long as it has the same fault, in at most `runs` more

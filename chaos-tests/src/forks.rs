@@ -88,7 +88,7 @@ pub async fn fork_under_faults(cluster: &mut Cluster) -> Vec<CheckResult> {
     for victim in [Victim::Client, Victim::Leader, Victim::Both] {
         for step in [ForkStep::SnapshotCreated, ForkStep::SnapshotCaptured, ForkStep::PodCreated] {
             let request = format!("{victim:?}-{step:?}");
-            let response = Box::pin(interrupt_fork(cluster, &request, step, victim)).await;
+            let response = interrupt_fork(cluster, &request, step, victim).await;
             if victim == Victim::Leader && response.is_none() {
                 retries = Verdict::Unknown(format!("the retry of fork {request} failed"));
             }

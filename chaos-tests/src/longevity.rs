@@ -101,7 +101,7 @@ pub fn run(options: &Options, reports: &Path) -> io::Result<(Outcome, PathBuf)> 
         fs::remove_dir_all(&dir)?;
     }
     fs::create_dir_all(&dir)?;
-    let test = || net::in_new_namespaces(async || Box::pin(run_rounds(options, &dir)).await);
+    let test = || net::in_new_namespaces(async || run_rounds(options, &dir).await);
     let (outcome, events) = match catch_unwind(AssertUnwindSafe(test)) {
         Ok(result) => result?,
         Err(panic) => {
@@ -141,8 +141,7 @@ async fn run_rounds(options: &Options, dir: &Path) -> (Outcome, Vec<Event>) {
         let recorder =
             if all_passed { failure_report::recorder(dir) } else { Ok(Recorder::in_memory()) };
         let recorder = Arc::new(recorder.expect("failed to create the history file"));
-        match Box::pin(round::run(options, outcome.rounds() as u64, &recorder, &mut cluster)).await
-        {
+        match round::run(options, outcome.rounds() as u64, &recorder, &mut cluster).await {
             Ok(report) => {
                 outcome.completed += report.coverage.total_responses();
                 outcome.faults += report.coverage.faults;

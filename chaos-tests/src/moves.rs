@@ -172,7 +172,7 @@ pub async fn move_under_faults(cluster: &mut Cluster) -> Vec<CheckResult> {
         }
         copies_max
     });
-    let (readings, moves) = Box::pin(run_operations(cluster, &sandbox)).await;
+    let (readings, moves) = run_operations(cluster, &sandbox).await;
     drop(running);
     let copies_max = scanner.await.expect("the scanner does not panic");
     let coverage =
@@ -197,7 +197,7 @@ async fn run_operations(
             if victim == Victim::Target && !is_move {
                 continue;
             }
-            let has_succeeded = Box::pin(interrupt(cluster, sandbox, operation, victim)).await;
+            let has_succeeded = interrupt(cluster, sandbox, operation, victim).await;
             moves += usize::from(has_succeeded && is_move);
             let name = format!("{operation:?} with the {victim:?} killed");
             let reading = cluster

@@ -157,7 +157,7 @@ async fn restore(client: &Client, node: &str, snapshot: &mut SnapshotRecord) {
 /// Like `restore_after_losses`, but restarts the lost node, because bug scenarios expect all nodes
 /// to run at the end.
 pub async fn restore_after_losses_and_heal(cluster: &mut Cluster) -> Vec<CheckResult> {
-    let results = Box::pin(restore_after_losses(cluster)).await;
+    let results = restore_after_losses(cluster).await;
     cluster.start_node(0);
     cluster.wait_for_node(0).await;
     results

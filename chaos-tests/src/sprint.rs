@@ -116,7 +116,7 @@ pub fn run(options: &Options, reports: &Path, keep: bool) -> io::Result<Outcome>
         std::fs::remove_dir_all(&dir)?;
     }
     std::fs::create_dir_all(&dir)?;
-    let sprint = || net::in_new_namespaces(async || Box::pin(sprint(options, &dir)).await);
+    let sprint = || net::in_new_namespaces(async || sprint(options, &dir).await);
     let outcome = match catch_unwind(AssertUnwindSafe(sprint)) {
         Ok(outcome) => outcome?,
         Err(panic) => {
@@ -186,7 +186,7 @@ async fn sprint(options: &Options, dir: &Path) -> Outcome {
     let logs = dir.join("logs");
     let mut cluster = Cluster::start_for_report(spec, &logs).await;
     let started = start_time.elapsed();
-    let observations = Box::pin(observe(options, &mut cluster, dir)).await;
+    let observations = observe(options, &mut cluster, dir).await;
     let observed = start_time.elapsed();
     let results = checks::all(options, &observations);
     let phase_durations = [started, observed - started, start_time.elapsed() - observed];
@@ -216,7 +216,7 @@ async fn sprint(options: &Options, dir: &Path) -> Outcome {
 async fn observe(options: &Options, cluster: &mut Cluster, dir: &Path) -> Observations {
     let containers = if options.has_containers() {
         let records = dir.join("records");
-        let started = Box::pin(Containers::start(cluster, CONTAINERS, &records)).await;
+        let started = Containers::start(cluster, CONTAINERS, &records).await;
         Some(started.unwrap_or_else(|problem| panic!("{problem}")))
     } else {
         None
@@ -299,7 +299,7 @@ async fn observe(options: &Options, cluster: &mut Cluster, dir: &Path) -> Observ
     };
     // All watches have ended, so compacting is safe. Skip this if the cluster did not recover.
     if options.work.contains(&WorkloadKind::Compaction) && final_state.problems.is_empty() {
-        final_state.compacted = Some(Box::pin(check_watches_around_compaction(cluster)).await);
+        final_state.compacted = Some(check_watches_around_compaction(cluster).await);
     }
     final_state.panics = cluster.panics();
     Observations {
@@ -419,12 +419,12 @@ async fn drive(
     context.stop.set();
     final_state.problems.extend(convergence::join(threads).await);
     if let Some(containers) = context.containers {
-        final_state.containers = Box::pin(containers.check(cluster)).await;
+        final_state.containers = containers.check(cluster).await;
     }
     final_state.problems.extend(convergence::unexpected_exits(cluster, options.nodes));
-    Box::pin(collect_final_state(cluster, context, &mut final_state)).await;
+    collect_final_state(cluster, context, &mut final_state).await;
     match saved {
-        Some(Ok(saved)) => match Box::pin(backup::restore(cluster, &saved)).await {
+        Some(Ok(saved)) => match backup::restore(cluster, &saved).await {
             Ok(restored) => final_state.restored = Some(restored),
             Err(problem) => final_state.problems.push(problem),
         },

@@ -81,7 +81,7 @@ impl Build {
             if let Some(pod) = spec.template.as_ref().and_then(|template| template.spec.as_ref()) {
                 upload.select_nodes(pod.node_selector.clone());
             }
-            spec.context = Some(Box::pin(upload.send_directory(scanned)).await?);
+            spec.context = Some(upload.send_directory(scanned).await?);
         }
         let is_generated = name.is_empty();
         if is_generated {
@@ -95,7 +95,7 @@ impl Build {
         let send = |channel, request| async move {
             Box::pin(BuildsClient::new(channel).start(request)).await
         };
-        match Box::pin(client.unary(request, send)).await {
+        match client.unary(request, send).await {
             // An attempt whose response was lost has created it.
             Err(Error::AlreadyExists(_)) if is_generated => Ok(handle),
             started => started.map(|_| handle),

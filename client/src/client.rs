@@ -569,7 +569,7 @@ impl Client {
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
         let call = Call::new(&self.shared, self.deadlines, ResponseKind::Message);
-        Box::pin(call.run(message, send)).await.map_err(|failed| failed.error)
+        call.run(message, send).await.map_err(|failed| failed.error)
     }
 
     /// Performs an RPC whose response is a stream.
@@ -580,7 +580,7 @@ impl Client {
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
         let call = Call::new(&self.shared, self.deadlines, ResponseKind::Stream);
-        Box::pin(call.run(message, send)).await.map_err(|failed| failed.error)
+        call.run(message, send).await.map_err(|failed| failed.error)
     }
 
     /// Performs a write. All retries use the same request id.
@@ -600,7 +600,7 @@ impl Client {
             let id = self.request_id();
             let observed = Revision(id.seen_revision);
             let call = Call::new(&self.shared, deadlines, ResponseKind::Message);
-            match Box::pin(call.run(build_request(id), &send)).await {
+            match call.run(build_request(id), &send).await {
                 Ok(response) => return Ok(response),
                 // The id's revision was too old, and no attempt can have taken effect, so a new id
                 // is safe.

@@ -215,6 +215,6 @@ impl Incoming {
             connection: self.number,
         });
         let client = client.with_pod_uid(&self.sandbox_id.as_str().into());
-        Ok(PortStream::new(Box::pin(client.open_port(accept)).await?))
+        Ok(PortStream::new(client.open_port(accept).await?))
     }
 }

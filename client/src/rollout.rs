@@ -33,9 +33,9 @@ impl Client {
                 return Err(Error::Invalid { detail, field: String::new() });
             }
         };
-        let object = Box::pin(self.get(key)).await?;
+        let object = self.get(key).await?;
         let query = Query::all(history_kind).in_namespace(&*key.namespace);
-        let list = Box::pin(self.list(&query)).await?;
+        let list = self.list(&query).await?;
         Ok(history::owned_by(object.metadata().map_or("", |metadata| &metadata.uid), list.objects))
     }
 
@@ -98,7 +98,7 @@ impl Client {
     ) -> Result<(), Error> {
         let mut attempts = 1;
         loop {
-            let mut object = Box::pin(self.get(key)).await?;
+            let mut object = self.get(key).await?;
             if is_paused(&object) {
                 let hint = "bossctl rollout resume first".to_owned();
                 return Err(Error::Precondition(Detail {
@@ -107,7 +107,7 @@ impl Client {
                 }));
             }
             change(&mut object);
-            match Box::pin(self.update_with(object, options)).await {
+            match self.update_with(object, options).await {
                 Err(Error::Conflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
                 written => return written.map(drop),
             }

@@ -289,7 +289,7 @@ impl Sandbox {
 
     /// Fetches the pod's current state.
     pub async fn pod(&self) -> Result<v1::Pod, Error> {
-        let pod = into_pod(Box::pin(self.client.get(&self.key)).await?)?;
+        let pod = into_pod(self.client.get(&self.key).await?)?;
         match &self.uid {
             Some(uid) if !has_uid(&pod, uid.as_str()) => Err(self.replaced_by(&pod)),
             _ => Ok(pod),
@@ -315,7 +315,7 @@ impl Sandbox {
     {
         let mut uid = self.pod_uid();
         loop {
-            let conflict = match Box::pin(write(uid.clone())).await {
+            let conflict = match write(uid.clone()).await {
                 Err(conflict @ crate::Error::Conflict { .. }) => conflict,
                 result => return Ok(result?),
             };

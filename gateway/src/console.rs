@@ -99,7 +99,7 @@ impl Console {
                 .boxed();
         }
         Box::pin(async move {
-            let response = Box::pin(self.serve_api(parts, body)).await;
+            let response = self.serve_api(parts, body).await;
             let mut response = response.unwrap_or_else(Problem::into_response);
             let headers = response.headers_mut();
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -114,27 +114,27 @@ impl Console {
         }
         let name = parts.uri.path()[API.len()..].to_owned();
         if parts.method == Method::POST && login::METHODS.contains(&name.as_str()) {
-            return Box::pin(login::serve(self, &name, parts, body)).await;
+            return login::serve(self, &name, parts, body).await;
         }
         // A browser cannot add headers to WebSocket and download requests.
         let is_link = parts.method == Method::GET
             && (matches!(name.as_str(), "socket" | "file" | "log")
                 || parts.headers.contains_key(header::SEC_WEBSOCKET_KEY));
-        let caller = Box::pin(self.authenticate(&mut parts, is_link)).await;
+        let caller = self.authenticate(&mut parts, is_link).await;
         if name == "socket" {
             return socket::accept(self, &parts, caller.map(|(client, _)| client));
         }
         let (client, uid) = caller?;
         match (name.as_str(), parts.method.clone()) {
-            ("file", Method::GET) => Box::pin(files::download(&client, &parts)).await,
-            ("file", Method::PUT) => Box::pin(files::upload(&client, &parts, body)).await,
-            ("log", Method::GET) => Box::pin(files::download_log(&client, &parts)).await,
+            ("file", Method::GET) => files::download(&client, &parts).await,
+            ("file", Method::PUT) => files::upload(&client, &parts, body).await,
+            ("log", Method::GET) => files::download_log(&client, &parts).await,
             (rest, _) if rest.starts_with("rest/") => {
                 parts.uri = rest_uri(&parts.uri)?;
-                Ok(Box::pin(self.0.rest.clone().serve_as(client, uid, parts, body)).await?)
+                Ok(self.0.rest.clone().serve_as(client, uid, parts, body).await?)
             }
             (method, Method::POST) => {
-                let (text, _share) = Box::pin(self.0.rest.read_body(body, &uid)).await?;
+                let (text, _share) = self.0.rest.read_body(body, &uid).await?;
                 let (client, warnings) = client.collect_warnings();
                 let mut result = calls::call(self, &client, method, Params::parse(&text)?).await?;
                 for warning in warnings.take() {

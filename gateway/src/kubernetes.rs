@@ -195,11 +195,11 @@ impl Api {
 async fn dispatch(call: &mut ApiRequest, route: Route) -> Result<Response<Body>, Status> {
     match (route, call.parts.method.clone()) {
         (Route::Objects(target), method) => dispatch_objects(call, &target, &method).await,
-        (Route::PodStream(pod, stream), _) => Box::pin(streams::serve(call, pod, stream)).await,
+        (Route::PodStream(pod, stream), _) => streams::serve(call, pod, stream).await,
         (Route::Document(document), Method::GET) => Ok(response::encoded(StatusCode::OK, document)),
-        (Route::OpenApiV2, Method::GET) => Box::pin(discovery::openapi_v2(call)).await,
-        (Route::Metrics(key), Method::GET) => Box::pin(metrics::get(call, &key)).await,
-        (Route::Review(review), Method::POST) => Box::pin(reviews::create(call, review)).await,
+        (Route::OpenApiV2, Method::GET) => discovery::openapi_v2(call).await,
+        (Route::Metrics(key), Method::GET) => metrics::get(call, &key).await,
+        (Route::Review(review), Method::POST) => reviews::create(call, review).await,
         (Route::Document(_) | Route::OpenApiV2 | Route::Metrics(_) | Route::Review(_), _) => {
             Err(Status::method_not_allowed())
         }
@@ -214,30 +214,28 @@ async fn dispatch_objects(
     use Subresource::{EphemeralContainers, Eviction, Resize, Scale, Status as OfStatus, Token};
     if target.key.name.is_empty() {
         return match *method {
-            Method::GET if call.params.flag("watch") => Box::pin(watch::watch(call, target)).await,
-            Method::GET => Box::pin(list::list(call, target)).await,
-            Method::POST if !target.spans_namespaces() => {
-                Box::pin(write::create(call, target)).await
-            }
+            Method::GET if call.params.flag("watch") => watch::watch(call, target).await,
+            Method::GET => list::list(call, target).await,
+            Method::POST if !target.spans_namespaces() => write::create(call, target).await,
             Method::DELETE if target.allows_delete_collection() => {
-                Box::pin(delete::collection(call, target)).await
+                delete::collection(call, target).await
             }
             _ => Err(Status::method_not_allowed()),
         };
     }
     match (target.subresource, method.clone()) {
         (None | Some(OfStatus | Scale | EphemeralContainers | Resize), Method::GET) => {
-            Box::pin(list::get(call, target)).await
+            list::get(call, target).await
         }
         (None | Some(OfStatus | Scale | EphemeralContainers | Resize), Method::PUT) => {
-            Box::pin(write::replace(call, target)).await
+            write::replace(call, target).await
         }
         (None | Some(OfStatus | Scale | EphemeralContainers | Resize), Method::PATCH) => {
-            Box::pin(write::patch(call, target)).await
+            write::patch(call, target).await
         }
-        (None, Method::DELETE) => Box::pin(delete::object(call, target)).await,
-        (Some(Eviction), Method::POST) => Box::pin(delete::evict(call, &target.key)).await,
-        (Some(Token), Method::POST) => Box::pin(token::create(call, &target.key)).await,
+        (None, Method::DELETE) => delete::object(call, target).await,
+        (Some(Eviction), Method::POST) => delete::evict(call, &target.key).await,
+        (Some(Token), Method::POST) => token::create(call, &target.key).await,
         (None | Some(OfStatus | Scale | EphemeralContainers | Resize | Eviction | Token), _) => {
             Err(Status::method_not_allowed())
         }

@@ -393,7 +393,7 @@ impl Images {
     /// Records an image whose layers are all present, then syncs them in the background.
     async fn put(&self, record: Record) -> Result<Image, Error> {
         if record.is_imported() {
-            Box::pin(self.unpack_lazy_layers(&record.layers)).await?;
+            self.unpack_lazy_layers(&record.layers).await?;
         }
         let store = self.clone();
         let put = move || {

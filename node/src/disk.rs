@@ -166,7 +166,7 @@ impl Ledger {
         let _making_room = self.0.making_room.lock().await;
         let lacking = |bytes| disk.lacking(self.reserved(disk.device).saturating_add(bytes));
         if lacking(bytes) > 0 {
-            let items = Box::pin(self.removable(disk.device)).await;
+            let items = self.removable(disk.device).await;
             if items.iter().map(|(_, size)| size).sum::<u64>() >= lacking(bytes) {
                 let slack = |class| if class == DataClass::Cache { SLACK_BYTES } else { 0 };
                 remove(items, |class| lacking(bytes.saturating_add(slack(class))) == 0).await;
@@ -214,7 +214,7 @@ impl Ledger {
     pub(crate) async fn free_until(&self, dir: &Path, is_enough: impl Fn() -> bool) {
         let Ok(disk) = Disk::of(dir) else { return };
         let _making_room = self.0.making_room.lock().await;
-        remove(Box::pin(self.removable(disk.device)).await, |_| is_enough()).await;
+        remove(self.removable(disk.device).await, |_| is_enough()).await;
     }
 
     /// Measures the disk of the state directory, to which `dir` must belong.

@@ -113,7 +113,7 @@ impl Records {
             batches.entry(record.namespace_uid).or_default().extend(bytes);
         }
         for (namespace_uid, bytes) in batches {
-            Box::pin(self.ledger.ensure(&self.segments.root, bytes.len() as u64)).await?;
+            self.ledger.ensure(&self.segments.root, bytes.len() as u64).await?;
             let now_ms = self.clock.unix_millis();
             self.blocking(move |this| this.segments.append(&namespace_uid, &bytes, now_ms)).await?;
         }

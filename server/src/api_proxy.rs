@@ -92,7 +92,7 @@ impl Forwarder for ApiProxy {
                 self.authenticator.identify(&head.headers, head.extensions.get::<PeerInfo>());
             let caller = caller.map_err(|error| (StatusCode::UNAUTHORIZED, error.to_string()))?;
             let access = Access::new(caller, impersonated, target);
-            let decision = Box::pin(access.admit(&view, &self.webhooks)).await;
+            let decision = access.admit(&view, &self.webhooks).await;
             self.record(&access, &head, decision.as_ref().err());
             decision.map_err(|reason| (StatusCode::FORBIDDEN, reason))?;
             let destination = match &access.target {
@@ -107,7 +107,7 @@ impl Forwarder for ApiProxy {
                 },
             };
             drop(view);
-            Box::pin(self.send(destination, access, head, body)).await
+            self.send(destination, access, head, body).await
         })
     }
 }
@@ -117,7 +117,7 @@ impl ApiProxy {
         if self.revocation_status.check().is_err() || self.audit.block_reason().is_some() {
             return Err(unavailable("this server cannot check permissions now"));
         }
-        Box::pin(self.reads.at(consistency)).await.map_err(unavailable)
+        self.reads.at(consistency).await.map_err(unavailable)
     }
 
     async fn send(
@@ -136,9 +136,7 @@ impl ApiProxy {
         remove_credentials(&mut head.headers);
         let revoked = Box::pin(self.clone().until_revoked(access));
         let request = Request::from_parts(head, body);
-        Box::pin(upstream::forward(socket, request, headers, revoked, &self.tasks))
-            .await
-            .map_err(unavailable)
+        upstream::forward(socket, request, headers, revoked, &self.tasks).await.map_err(unavailable)
     }
 
     async fn connect(&self, destination: &Destination) -> Result<Box<dyn Socket>, Failure> {

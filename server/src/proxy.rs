@@ -122,7 +122,7 @@ impl ProxyDeps {
         if self.revocation_status.check().is_err() || self.audit.block_reason().is_some() {
             return Err(Failure::Unavailable);
         }
-        Box::pin(self.reads.at(consistency)).await.map_err(|_| Failure::Unavailable)
+        self.reads.at(consistency).await.map_err(|_| Failure::Unavailable)
     }
 
     async fn local_view(&self) -> Result<View, Failure> {

@@ -218,7 +218,7 @@ impl Writes {
         let deadline = self.0.clock.monotonic() + webhooks::WAIT_MAX;
         loop {
             let permit = self.0.flow_control.writes.acquire(identity, Purpose::Other).await?;
-            match Box::pin(self.submit(identity, write.clone())).await {
+            match self.submit(identity, write.clone()).await {
                 Err(error) if error.is_webhook_pending() && self.0.clock.monotonic() < deadline => {
                 }
                 result => return result,
@@ -257,10 +257,10 @@ impl Writes {
             return self.delete_collection(identity, write, request).await;
         }
         if let IncomingWrite::Decoded(Write::Claim(request)) = write {
-            return Box::pin(self.claim(identity, write, request)).await;
+            return self.claim(identity, write, request).await;
         }
         if let IncomingWrite::Forks(request) = write {
-            return Box::pin(self.create_forks(identity, write, request)).await;
+            return self.create_forks(identity, write, request).await;
         }
         let mut permit =
             self.acquire_if_large(identity, write, self.estimated_weight(write)).await?;
@@ -342,7 +342,7 @@ impl Writes {
         let replay = move |view: &View, calls: &Calls| {
             calls.replay(self.leader_inputs(attempt), |inputs| admit(view, inputs))
         };
-        let admitted = Box::pin(self.0.webhooks.admit(view, id, replay)).await;
+        let admitted = self.0.webhooks.admit(view, id, replay).await;
         admitted.inspect_err(|_| span.fail("Refused")).map(Some)
     }
 

@@ -367,7 +367,7 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
             }
         }
         Benchmark::Sample => {
-            let sample = Box::pin(compare::sample()).await.map_err(|error| error.to_string())?;
+            let sample = compare::sample().await.map_err(|error| error.to_string())?;
             Ok((String::new(), serde_json::json!(sample)))
         }
         Benchmark::Failover { runs, by } => {
@@ -389,7 +389,7 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         }
         Benchmark::Commands { runs } => text_only(measure_commands(spec, runs).await?.to_string()),
         Benchmark::Claims { runs, many } => {
-            text_only(Box::pin(measure_claims(spec, runs, many)).await?.to_string())
+            text_only(measure_claims(spec, runs, many).await?.to_string())
         }
         Benchmark::Wasm { runs, python } => {
             text_only(Box::pin(measure_wasm(spec, runs, &python)).await?.to_string())
@@ -417,20 +417,20 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
         }
         Benchmark::Queue(load) => {
             let report = |line: &str| println!("{line}");
-            text_only(Box::pin(measure_queue(spec, load, &report)).await?.to_string())
+            text_only(measure_queue(spec, load, &report).await?.to_string())
         }
         Benchmark::LifeCycles(load) => {
             let report = |line: &str| println!("{line}");
-            text_only(Box::pin(measure_life_cycles(spec, load, &report)).await?.to_string())
+            text_only(measure_life_cycles(spec, load, &report).await?.to_string())
         }
         Benchmark::Scale(load) => {
             let report = |line: &str| println!("{line}");
-            text_only(Box::pin(measure_scale(spec, load, &report)).await?.to_string())
+            text_only(measure_scale(spec, load, &report).await?.to_string())
         }
         Benchmark::Containers { runs, together, no_pulls } => {
             let pulls: &[usize] = if no_pulls { &[] } else { &[150, 1_000] };
             let load = ContainerLoad { runs, concurrent: together, pulls };
-            text_only(Box::pin(measure_containers(spec, load)).await?.to_string())
+            text_only(measure_containers(spec, load).await?.to_string())
         }
         Benchmark::Networks { runs, rounds, idle } => {
             let load = NetworkLoad { runs, rounds, idle };
@@ -443,7 +443,7 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
             text_only(tokio::task::block_in_place(|| measure_kubernetes(runs))?.to_string())
         }
         Benchmark::Tunnels { open, runs } => {
-            text_only(Box::pin(measure_tunnels(spec, open, runs)).await?.to_string())
+            text_only(measure_tunnels(spec, open, runs).await?.to_string())
         }
         Benchmark::Credentials { rounds } => text_only(measure_credentials(rounds)?),
         Benchmark::Proxy { rounds } => text_only(measure_proxy(spec, rounds).await?),

@@ -87,8 +87,7 @@ async fn check_read_is_fresh(deposed: &Api, name: &str) -> Verdict {
 
 /// Checks that a watch from any revision either fails as expired or delivers every event since.
 pub(super) async fn watch_across_compaction(cluster: &mut Cluster) -> Vec<CheckResult> {
-    let verdict =
-        Box::pin(compacted::check(&[cluster.admin()], &cluster.client(1), "compacted")).await;
+    let verdict = compacted::check(&[cluster.admin()], &cluster.client(1), "compacted").await;
     vec![CheckResult { guarantee: "a watch is complete or reports expiry", verdict }]
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn after_step(world: &mut World, step: Step) -> Result<(), Faul
         })?;
         if is_concerned && world.model.is_running(slot) {
             verify(world, slot).await?;
-            Box::pin(super::operations::reverse::check(world, slot)).await?;
+            super::operations::reverse::check(world, slot).await?;
             eventually(async || super::operations::resizes::check_size(world, slot).await).await?;
         }
     }

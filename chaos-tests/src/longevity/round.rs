@@ -63,7 +63,7 @@ pub(super) async fn run(
     let containers = if options.nodes > 0 && containers::unsupported_reason().is_none() {
         let namespace = format!("containers-{number}");
         let records = cluster.dir().join(&namespace);
-        Some(Box::pin(Containers::start(cluster, &namespace, &records)).await?)
+        Some(Containers::start(cluster, &namespace, &records).await?)
     } else {
         None
     };
@@ -96,15 +96,14 @@ pub(super) async fn run(
             timer,
         );
     };
-    let report =
-        Box::pin(run::run(&target, &scratch, &plan, (recorder, &stop), Box::pin(inject))).await;
+    let report = run::run(&target, &scratch, &plan, (recorder, &stop), Box::pin(inject)).await;
     let mut report = report.map_err(|error| format!("round {number}: {error}"))?;
     let exits = convergence::unexpected_exits(cluster, options.nodes);
     wait::holds(exits.is_empty(), exits.join("; "))?;
     convergence::recover(cluster).await?;
     if let Some(containers) = containers {
-        report.results.extend(Box::pin(containers.check(cluster)).await);
-        Box::pin(containers.remove(cluster)).await?;
+        report.results.extend(containers.check(cluster).await);
+        containers.remove(cluster).await?;
     }
     check_states_equal(cluster).await?;
     clean_up(cluster, &target, &scratch).await?;

@@ -111,9 +111,9 @@ impl<'a> FaultInjector<'a> {
             start += Instant::now().saturating_duration_since(start + at);
             sleep_until(start + at).await;
             if begins {
-                Box::pin(self.begin(number, &steps[number].fault)).await;
+                self.begin(number, &steps[number].fault).await;
             } else {
-                Box::pin(self.end(number, &steps[number].fault)).await;
+                self.end(number, &steps[number].fault).await;
             }
         }
         self.recover_disk_victims().await;
@@ -557,9 +557,9 @@ mod tests {
         injector.unaffected = UnaffectedServers::all(server_names(&[1, 2, 3]));
         // The kill is skipped because no server is running. The partition fails with an unclear
         // outcome because the cluster has no virtual network.
-        Box::pin(injector.begin(0, &Fault::Kill(Target::One(1)))).await;
+        injector.begin(0, &Fault::Kill(Target::One(1))).await;
         assert_eq!(injector.unaffected.majority(), server_names(&[1, 2, 3]));
-        Box::pin(injector.begin(1, &Fault::Partition(PartitionKind::Isolate(1)))).await;
+        injector.begin(1, &Fault::Partition(PartitionKind::Isolate(1))).await;
         assert!(injector.unaffected.majority().is_empty());
     }
 }

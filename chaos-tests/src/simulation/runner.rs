@@ -95,7 +95,7 @@ pub(super) fn run(
     };
     let result = Rc::clone(&work_result);
     sim.client(CLIENTS, async move {
-        let outcome = Box::pin(work::run(work)).await?;
+        let outcome = work::run(work).await?;
         result.replace(Some(outcome));
         Ok(())
     });
@@ -205,7 +205,7 @@ async fn serve(machine: &Machine) -> turmoil::Result {
         ..Environment::new(machine.clock.clone(), None)
     };
     let app = Box::pin(App::build(machine.config.clone(), environment)).await?;
-    Box::pin(app.run(CancellationToken::new())).await?;
+    app.run(CancellationToken::new()).await?;
     Err("a server exited unexpectedly".into())
 }
 

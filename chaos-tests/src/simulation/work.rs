@@ -72,7 +72,7 @@ pub(super) async fn run(work: Work) -> turmoil::Result<WorkResult> {
     let follow = |(api, id)| sampler.sample_server(id, api, &*work.clock, &stop);
     let sampling_tasks = join_all(target.servers.iter().zip(1..).map(follow));
     let workloads = async {
-        let result = Box::pin(clients(&work, &target)).await;
+        let result = clients(&work, &target).await;
         stop.set();
         result
     };
@@ -96,8 +96,8 @@ pub(super) async fn run(work: Work) -> turmoil::Result<WorkResult> {
 
 /// Runs all workloads. Returns their verdicts and the number of responses.
 async fn clients(work: &Work, target: &Target) -> turmoil::Result<(Vec<CheckResult>, usize)> {
-    Box::pin(identity::prepare(target)).await?;
-    let start = Box::pin(pods::prepare(&target.servers[0])).await?;
+    identity::prepare(target).await?;
+    let start = pods::prepare(&target.servers[0]).await?;
     let stop = Stop::default();
     let until_stopped = async {
         while !stop.is_set() {
@@ -105,7 +105,7 @@ async fn clients(work: &Work, target: &Target) -> turmoil::Result<(Vec<CheckResu
         }
     };
     let verifying = async {
-        let report = Box::pin(verify(work, target)).await;
+        let report = verify(work, target).await;
         stop.set();
         report
     };
@@ -124,7 +124,7 @@ async fn clients(work: &Work, target: &Target) -> turmoil::Result<(Vec<CheckResu
     }
     report.results.push(binding_result);
     report.results.extend(join_result);
-    report.results.push(Box::pin(power_cut::run(target, &work.injector)).await);
+    report.results.push(power_cut::run(target, &work.injector).await);
     Ok((report.results, report.coverage.total_responses()))
 }
 

@@ -126,34 +126,34 @@ impl Containers {
     /// Makes one change, without retries. `choice` selects among several pods.
     async fn change(&self, api: &Api, change: Change, choice: u64) -> Result<(), Status> {
         match change {
-            Change::RunJob(code) => Box::pin(api.create(self.job(code))).await.map(drop),
-            Change::DeletePod(app) => Box::pin(self.delete_pod(api, app, choice)).await,
+            Change::RunJob(code) => api.create(self.job(code)).await.map(drop),
+            Change::DeletePod(app) => self.delete_pod(api, app, choice).await,
             Change::ScaleDeployment(replicas) => {
-                Box::pin(self.edit(api, "web", |web: &mut v1::Deployment| {
+                self.edit(api, "web", |web: &mut v1::Deployment| {
                     web.spec.get_or_insert_default().replicas = Some(replicas);
-                }))
+                })
                 .await
             }
             Change::ScaleStatefulSet(replicas) => {
-                Box::pin(self.edit(api, "store", |store: &mut v1::StatefulSet| {
+                self.edit(api, "store", |store: &mut v1::StatefulSet| {
                     store.spec.get_or_insert_default().replicas = Some(replicas);
-                }))
+                })
                 .await
             }
             Change::RollOutDeployment => {
-                Box::pin(self.edit(api, "web", |web: &mut v1::Deployment| {
+                self.edit(api, "web", |web: &mut v1::Deployment| {
                     self.bump_version(
                         web.spec.get_or_insert_default().template.get_or_insert_default(),
                     );
-                }))
+                })
                 .await
             }
             Change::RollOutStatefulSet => {
-                Box::pin(self.edit(api, "store", |store: &mut v1::StatefulSet| {
+                self.edit(api, "store", |store: &mut v1::StatefulSet| {
                     self.bump_version(
                         store.spec.get_or_insert_default().template.get_or_insert_default(),
                     );
-                }))
+                })
                 .await
             }
         }
@@ -179,7 +179,7 @@ impl Containers {
         let name = &self.namespace;
         let deletion =
             wait::until(format!("namespace {name} is deleted"), WAIT_TIMEOUT, async || {
-                let state = match Box::pin(api.delete::<v1::Namespace>("", name)).await {
+                let state = match api.delete::<v1::Namespace>("", name).await {
                     Err(status) if status.code() == Code::NotFound => return Ok(()),
                     Err(status) => status.to_string(),
                     Ok(_) => "the namespace is terminating".to_owned(),
@@ -203,8 +203,7 @@ impl Containers {
         let waited =
             wait::until("the container workload has converged", WAIT_TIMEOUT, async || {
                 sleep(OBSERVATION_INTERVAL).await;
-                let observation =
-                    Box::pin(Observation::take(self, &api, nodes, last.as_ref())).await?;
+                let observation = Observation::take(self, &api, nodes, last.as_ref()).await?;
                 let verdict = check(last.insert(observation));
                 wait::holds(verdict.is_valid(), format!("{verdict:?}"))
             })
@@ -265,11 +264,11 @@ impl Containers {
 /// guarantee.
 pub async fn change_and_kill(cluster: &mut Cluster) -> Vec<CheckResult> {
     let records = cluster.dir().join("records");
-    let started = Box::pin(Containers::start(cluster, "workload", &records)).await;
+    let started = Containers::start(cluster, "workload", &records).await;
     let workload = started.unwrap_or_else(|problem| panic!("{problem}"));
     let api = cluster.admin();
     for change in Change::ALL {
-        let apply = async || Box::pin(workload.change(&api, change, 0)).await;
+        let apply = async || workload.change(&api, change, 0).await;
         cluster.wait(format!("{change:?} is accepted"), apply).await;
     }
     cluster.kill_node(0);
@@ -277,7 +276,7 @@ pub async fn change_and_kill(cluster: &mut Cluster) -> Vec<CheckResult> {
     cluster.start_server(1);
     cluster.start_node(0);
     cluster.wait_for_server(1).await;
-    Box::pin(workload.check(cluster)).await
+    workload.check(cluster).await
 }
 
 /// Creates the directory and returns its absolute path. It is world-writable, because a container's

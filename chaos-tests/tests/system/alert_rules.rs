@@ -230,17 +230,17 @@ const WRITERS: usize = 3_000;
 
 #[test]
 fn overloading_a_slow_disk_fires_alerts() {
-    with_test_disks(1, async |cluster| Box::pin(overload(cluster)).await);
+    with_test_disks(1, async |cluster| overload(cluster).await);
 }
 
 #[test]
 fn a_failing_or_full_disk_fires_alerts() {
-    with_test_disks(1, async |cluster| Box::pin(break_disk(cluster)).await);
+    with_test_disks(1, async |cluster| break_disk(cluster).await);
 }
 
 #[test]
 fn a_lagging_follower_fires_an_alert() {
-    with_test_disks(3, async |cluster| Box::pin(make_follower_lag(cluster)).await);
+    with_test_disks(3, async |cluster| make_follower_lag(cluster).await);
 }
 
 fn with_test_disks(servers: usize, work: impl AsyncFnOnce(&Cluster) + Send) {
@@ -252,7 +252,7 @@ fn with_test_disks(servers: usize, work: impl AsyncFnOnce(&Cluster) + Send) {
     let spec = Spec { servers, nodes: 0, placement, ..Spec::default() };
     let done = net::in_new_namespaces(async || {
         let cluster = Cluster::start(spec).await;
-        Box::pin(work(&cluster)).await;
+        work(&cluster).await;
     });
     done.expect("root can create a network namespace");
 }

@@ -45,8 +45,7 @@ fn client_programs_run_unchanged_and_survive_leader_and_agent_kills() {
         placement: Placement::Isolated(Isolation::default()),
         ..Spec::default()
     };
-    net::in_new_namespaces(async || Box::pin(run(spec)).await)
-        .expect("root can create a network namespace");
+    net::in_new_namespaces(async || run(spec).await).expect("root can create a network namespace");
 }
 
 async fn run(spec: Spec) {
@@ -73,9 +72,9 @@ async fn run(spec: Spec) {
         run_parts(&python, &fastpath, &["creation", "pools", "updates", "api_port"]),
     );
     assert!(boxes.is_empty() && sandboxes.is_empty(), "{boxes}{sandboxes}");
-    Box::pin(check_sandboxes(&cluster, endpoint.trim())).await;
+    check_sandboxes(&cluster, endpoint.trim()).await;
 
-    Box::pin(ids_follow_the_sandbox_id(&cluster, &python)).await;
+    ids_follow_the_sandbox_id(&cluster, &python).await;
 
     let following = python.start(&[boxrun.as_str(), "follow"], None);
     let has_started = async || wait::holds(following.stdout() == "before\n", following.stderr());

@@ -35,7 +35,7 @@ fn with_test_disks(servers: usize, work: impl AsyncFnOnce(&mut Cluster) + Send) 
     let done = net::in_new_namespaces(async || {
         let mut cluster =
             Cluster::start(Spec { servers, nodes: 0, placement, ..Spec::default() }).await;
-        Box::pin(work(&mut cluster)).await;
+        work(&mut cluster).await;
     });
     done.expect("root can create a network namespace");
 }

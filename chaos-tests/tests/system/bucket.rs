@@ -173,7 +173,7 @@ async fn a_pod_snapshot_in_the_bucket_survives_every_node_and_is_collected_after
     source.remove(Some(0)).await.unwrap();
     cluster.kill_node(0);
     bossctl.succeed(&["delete", "node", "node-1"]).await;
-    Box::pin(cluster.add_node("fresh")).await;
+    cluster.add_node("fresh").await;
     let copy = start_pod(&cluster, 1, sleeper("copy", &image("second"), "fresh")).await;
     assert_eq!(shell(&copy, inspect).await.unwrap(), expected);
 

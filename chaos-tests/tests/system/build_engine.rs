@@ -44,7 +44,7 @@ async fn wait_for(
         let status = build.map_err(|error| error.to_string())?.status.unwrap_or_default();
         wait::holds(condition(&status), format!("{status:?}")).map(|()| status)
     };
-    Box::pin(cluster.wait("the build makes progress", check)).await
+    cluster.wait("the build makes progress", check).await
 }
 
 async fn finish(cluster: &Cluster, name: &str, phase: &str) -> v1::BuildStatus {

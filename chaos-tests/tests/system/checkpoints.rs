@@ -89,8 +89,8 @@ fn on_cluster(nodes: usize, prepare: fn(&mut Cluster), test: impl AsyncFnOnce(Cl
     let placement = Placement::Isolated(Isolation::default());
     let spec = Spec { servers: 1, nodes, placement, ..Spec::default() };
     let run = async move || {
-        if let Some(cluster) = Box::pin(cluster(spec, prepare)).await {
-            Box::pin(test(cluster)).await;
+        if let Some(cluster) = cluster(spec, prepare).await {
+            test(cluster).await;
         }
     };
     net::in_new_namespaces(run).expect("root can create a network namespace");
@@ -122,7 +122,7 @@ fn a_checkpoint_keeps_terminals_sockets_and_limits_or_says_what_is_lost() {
         1,
         |_| (),
         async |mut cluster: Cluster| {
-            Box::pin(a_restricted_container_continues_and_so_does_its_fork(&mut cluster)).await;
+            a_restricted_container_continues_and_so_does_its_fork(&mut cluster).await;
             tokio::join!(
                 Box::pin(a_damaged_checkpoint_is_kept_and_a_lost_one_is_reported(&cluster)),
                 Box::pin(a_container_that_cannot_be_saved_keeps_running(&cluster)),

@@ -16,8 +16,7 @@ fn a_leader_whose_clock_jumps_steps_down_and_reports_why() {
     }
     let placement = Placement::Isolated(Isolation { skewed_clocks: true, ..Isolation::default() });
     net::in_new_namespaces(async || {
-        Box::pin(jump_leader_clock(Spec { servers: 3, nodes: 0, placement, ..Spec::default() }))
-            .await
+        jump_leader_clock(Spec { servers: 3, nodes: 0, placement, ..Spec::default() }).await
     })
     .expect("root can create a network namespace");
 }

@@ -83,17 +83,17 @@ async fn commands_and_files_of_containers_are_used_through_the_sdk_and_bossctl()
     let cluster = containers::cluster(Spec::default()).await;
     let client = cluster.client(1);
     let sandbox = start_sandbox(&client, "box", "", "").await;
-    Box::pin(a_command_has_a_record_and_runs_once(&sandbox)).await;
-    Box::pin(commands_take_input_and_terminals(&sandbox)).await;
-    Box::pin(a_process_of_one_api_is_reached_through_the_other(&cluster, &sandbox)).await;
-    Box::pin(signals_and_timeouts_kill_the_process_group_but_not_daemons(&cluster, &sandbox)).await;
-    Box::pin(files::files_are_read_written_and_watched(&cluster, &client)).await;
-    Box::pin(commands_and_files_need_the_exec_permission(&cluster, &sandbox)).await;
-    Box::pin(bossctl_supports_commands_and_files(&cluster)).await;
-    Box::pin(records_survive_stop_and_start(&sandbox)).await;
-    Box::pin(a_running_command_prevents_idle_suspension(&cluster, &client)).await;
-    Box::pin(output_counts_against_the_disk_limit(&cluster, &client)).await;
-    Box::pin(teardown_races::requests_fail_with_not_running_or_not_found(&client)).await;
+    a_command_has_a_record_and_runs_once(&sandbox).await;
+    commands_take_input_and_terminals(&sandbox).await;
+    a_process_of_one_api_is_reached_through_the_other(&cluster, &sandbox).await;
+    signals_and_timeouts_kill_the_process_group_but_not_daemons(&cluster, &sandbox).await;
+    files::files_are_read_written_and_watched(&cluster, &client).await;
+    commands_and_files_need_the_exec_permission(&cluster, &sandbox).await;
+    bossctl_supports_commands_and_files(&cluster).await;
+    records_survive_stop_and_start(&sandbox).await;
+    a_running_command_prevents_idle_suspension(&cluster, &client).await;
+    output_counts_against_the_disk_limit(&cluster, &client).await;
+    teardown_races::requests_fail_with_not_running_or_not_found(&client).await;
 }
 
 async fn a_command_has_a_record_and_runs_once(sandbox: &Sandbox) {
@@ -434,7 +434,7 @@ async fn output_and_commands_are_limited_and_a_stuck_reader_blocks_no_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_runs_once_and_its_output_has_no_gap_while_agent_and_leader_die() {
     let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
-    for check in Box::pin(commands::run_under_faults(&mut cluster)).await {
+    for check in commands::run_under_faults(&mut cluster).await {
         assert!(check.verdict.is_valid(), "{check:?}");
     }
 }

@@ -39,7 +39,7 @@ fn in_network_namespace(scenario: impl AsyncFnOnce() + Send + 'static) {
         let without_ipv6 = async move || {
             // A kernel without IPv6 has no such file.
             fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1").ok();
-            Box::pin(scenario()).await;
+            scenario().await;
         };
         net::in_new_namespaces(without_ipv6).expect("root can create a network namespace");
     }
@@ -53,7 +53,7 @@ async fn start(servers: usize) -> Cluster {
     shell_image::preload(cluster.layout()).expect("this machine has a shell");
     cluster.enable_proxy("");
     cluster.isolate_machines(placement).await;
-    Box::pin(cluster.bring_up()).await
+    cluster.bring_up().await
 }
 
 async fn run_test_file(file: &str, cluster: &Cluster) {
@@ -76,12 +76,12 @@ async fn run_test_file(file: &str, cluster: &Cluster) {
 
 #[test]
 fn pages_show_the_state_of_workloads_and_its_reasons() {
-    in_network_namespace(async || run_test_file("pages.ts", &Box::pin(start(1)).await).await);
+    in_network_namespace(async || run_test_file("pages.ts", &start(1).await).await);
 }
 
 #[test]
 fn users_take_the_actions_that_their_roles_allow() {
-    in_network_namespace(async || run_test_file("actions.ts", &Box::pin(start(1)).await).await);
+    in_network_namespace(async || run_test_file("actions.ts", &start(1).await).await);
 }
 
 mod long {
@@ -89,9 +89,7 @@ mod long {
 
     #[test]
     fn an_open_page_survives_a_leader_failover() {
-        in_network_namespace(async || {
-            run_test_file("failover.ts", &Box::pin(start(3)).await).await
-        });
+        in_network_namespace(async || run_test_file("failover.ts", &start(3).await).await);
     }
 
     #[test]
@@ -104,26 +102,24 @@ mod long {
             let provider = IdentityProvider::start().await.expect("a port is free");
             let cluster = Cluster::prepare(Spec { servers: 1, nodes: 0, ..Spec::default() });
             provider.configure(&cluster).expect("the directory is writable");
-            run_test_file("provider.ts", &Box::pin(cluster.bring_up()).await).await;
+            run_test_file("provider.ts", &cluster.bring_up().await).await;
         });
     }
 
     #[test]
     fn objects_are_edited_selected_and_restarted_and_their_logs_are_merged() {
-        in_network_namespace(async || run_test_file("editing.ts", &Box::pin(start(1)).await).await);
+        in_network_namespace(async || run_test_file("editing.ts", &start(1).await).await);
     }
 
     #[test]
     fn administrators_and_tenants_manage_configuration_images_and_tokens() {
-        in_network_namespace(async || {
-            run_test_file("resources.ts", &Box::pin(start(1)).await).await
-        });
+        in_network_namespace(async || run_test_file("resources.ts", &start(1).await).await);
     }
 
     #[test]
     fn the_screen_tab_shows_and_controls_a_desktop() {
         in_network_namespace(async || {
-            let cluster = Box::pin(start(1)).await;
+            let cluster = start(1).await;
             crate::e2b::long::import_desktop(&cluster).await;
             run_test_file("screen.ts", &cluster).await;
         });
@@ -131,6 +127,6 @@ mod long {
 
     #[test]
     fn every_page_is_accessible_to_administrators_and_tenants_and_shows_usage() {
-        in_network_namespace(async || run_test_file("tour.ts", &Box::pin(start(1)).await).await);
+        in_network_namespace(async || run_test_file("tour.ts", &start(1).await).await);
     }
 }

@@ -38,7 +38,7 @@ async fn create(
     let sandbox = Sandbox::create(&cluster.client(1), pod).await.unwrap();
     let is_bound =
         |pod: &v1::Pod| wait::holds(!pod.spec.as_ref().unwrap().node_name.is_empty(), "not yet");
-    Box::pin(cluster.wait_for_pod(name, "bound", is_bound)).await;
+    cluster.wait_for_pod(name, "bound", is_bound).await;
     sandbox
 }
 
@@ -58,7 +58,7 @@ async fn log(sandbox: &Sandbox, follow: bool) -> String {
 
 async fn wait_for_log(cluster: &Cluster, sandbox: &Sandbox, expected: &str) {
     let matches = async || {
-        let text = Box::pin(log(sandbox, false)).await;
+        let text = log(sandbox, false).await;
         wait::holds(text == expected, text)
     };
     cluster.wait(format!("the log is {expected:?}"), matches).await;
@@ -74,9 +74,9 @@ async fn containers_are_created_stopped_and_restarted_with_their_files() {
         return;
     }
     let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
-    let mut cluster = Box::pin(crate::containers::cluster(spec)).await;
-    Box::pin(a_container_that_never_started_can_be_snapshotted(&cluster)).await;
-    Box::pin(run_cases(&mut cluster, "container")).await;
+    let mut cluster = crate::containers::cluster(spec).await;
+    a_container_that_never_started_can_be_snapshotted(&cluster).await;
+    run_cases(&mut cluster, "container").await;
 }
 
 async fn run_cases(cluster: &mut Cluster, class: &str) {
@@ -89,13 +89,13 @@ async fn run_cases(cluster: &mut Cluster, class: &str) {
     // An emulated guest needs a core to itself to boot in time.
     let concurrency = if class == "microvm" { 1 } else { cases.len() };
     futures_util::stream::iter(cases).for_each_concurrent(concurrency, |case| case).await;
-    Box::pin(files_copied_before_the_start_survive_an_agent_restart(cluster, class)).await;
+    files_copied_before_the_start_survive_an_agent_restart(cluster, class).await;
 }
 
 async fn a_container_that_never_started_can_be_snapshotted(cluster: &Cluster) {
     let source = create(cluster, "container", "source", "echo ran >/note", |_| {}).await;
     source.write_file("/note", b"copied").await.unwrap();
-    Box::pin(source.snapshot("created", SnapshotOptions::default())).await.unwrap();
+    source.snapshot("created", SnapshotOptions::default()).await.unwrap();
     let from_snapshot =
         |spec: &mut v1::PodSpec| spec.containers[0].image = format!("{IMAGE_PREFIX}created");
     let copy = create(cluster, "container", "copy", "true", from_snapshot).await;
@@ -145,7 +145,7 @@ async fn a_stop_sends_the_chosen_signal(cluster: &Cluster, class: &str) {
     wait_for_log(cluster, &sandbox, "up\n").await;
     sandbox.signal(SIGRTMIN).await.unwrap();
     wait_for_log(cluster, &sandbox, "up\nreal-time\n").await;
-    Box::pin(the_pid_of_a_command_is_in_the_process_list(cluster, &sandbox)).await;
+    the_pid_of_a_command_is_in_the_process_list(cluster, &sandbox).await;
 
     sandbox
         .stop_with(StopOptions { grace_seconds: Some(600), signal: Some(SIGUSR1) })
@@ -234,7 +234,7 @@ async fn files_copied_before_the_start_survive_an_agent_restart(
     assert_eq!(output, b"file, input");
     assert_eq!(status(&sandbox).await.restart_count, 0);
     assert_eq!(log(&sandbox, true).await, "file, input");
-    Box::pin(sandbox.remove(Some(0))).await.unwrap();
+    sandbox.remove(Some(0)).await.unwrap();
     let dir = cluster.node_state_dir(0).join("sandboxes").join(sandbox.uid().unwrap().as_str());
     cluster.wait("its files are removed", async || wait::holds(!dir.exists(), "not yet")).await;
 }
@@ -255,6 +255,6 @@ mod long {
         bossctl::dev::shell_image::preload(cluster.layout()).unwrap();
         let mut cluster = cluster.bring_up().await;
         vms::wait_for_provider(&cluster, "microvm", |provider| provider.healthy).await;
-        Box::pin(super::run_cases(&mut cluster, "microvm")).await;
+        super::run_cases(&mut cluster, "microvm").await;
     }
 }

@@ -20,8 +20,8 @@ fn workloads_keep_their_guarantees_when_the_server_and_an_agent_are_killed_durin
     let spec =
         Spec { nodes: 2, placement: Placement::Isolated(Isolation::default()), ..Spec::default() };
     let scenario = async || {
-        let mut cluster = Box::pin(crate::containers::cluster(spec)).await;
-        let checks = Box::pin(containers::change_and_kill(&mut cluster)).await;
+        let mut cluster = crate::containers::cluster(spec).await;
+        let checks = containers::change_and_kill(&mut cluster).await;
         assert!(checks.iter().all(|check| check.verdict.is_valid()), "{checks:#?}");
     };
     net::in_new_namespaces(scenario).expect("root can create a network namespace");

@@ -160,6 +160,5 @@ fn a_standby_copy_leaves_the_node_ports_of_another_agent_on_its_host_alone() {
         drop(copy);
         wait_for_node_port(&cluster, 1).await;
     };
-    net::in_new_namespaces(async || Box::pin(scenario()).await)
-        .expect("root can create a network namespace");
+    net::in_new_namespaces(async || scenario().await).expect("root can create a network namespace");
 }

@@ -23,7 +23,7 @@ fn with_fixture(
     test: impl AsyncFnOnce(Fixture) + Send,
 ) {
     if requirements::are_met(&[]) {
-        let run = async || Box::pin(test(Fixture::start(nodes, archive, providers).await)).await;
+        let run = async || test(Fixture::start(nodes, archive, providers).await).await;
         net::in_new_namespaces(run).expect("root can create a network namespace");
     }
 }

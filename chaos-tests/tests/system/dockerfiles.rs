@@ -76,7 +76,7 @@ mod long {
         // Docker's socket paths must be short.
         let directory = tempfile::tempdir().unwrap();
         let short = directory.path().to_owned();
-        net::in_new_namespaces(async move || Box::pin(compare(&path, &short)).await)
+        net::in_new_namespaces(async move || compare(&path, &short).await)
             .expect("root can create a network namespace");
     }
 

@@ -27,7 +27,7 @@ fn in_network_namespace(scenario: impl AsyncFnOnce() + Send + 'static) {
 }
 
 async fn start(servers: usize) -> (Cluster, Serve) {
-    let (cluster, serve, _) = Box::pin(start_with_proxy(servers)).await;
+    let (cluster, serve, _) = start_with_proxy(servers).await;
     (cluster, serve)
 }
 
@@ -72,7 +72,7 @@ async fn wait_for_no_sandboxes(cluster: &Cluster) {
 #[test]
 fn the_python_and_javascript_sdks_work_unchanged() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start(1)).await;
+        let (cluster, serve) = start(1).await;
         let python = client(&cluster, "python", serve.e2b_variables());
         for group in ["Inside", "Lifetime", "Templates", "Volumes"] {
             python.succeed(&["-B", &script("sdk.py"), group]).await;
@@ -95,7 +95,7 @@ fn the_python_and_javascript_sdks_work_unchanged() {
 #[test]
 fn repeated_creates_get_warm_sandboxes_without_a_pool() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start(1)).await;
+        let (cluster, serve) = start(1).await;
         client(&cluster, "python", serve.e2b_variables())
             .succeed(&["-B", &script("warm.py")])
             .await;
@@ -105,7 +105,7 @@ fn repeated_creates_get_warm_sandboxes_without_a_pool() {
 #[test]
 fn create_resume_and_fork_wait_in_the_queue() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start(1)).await;
+        let (cluster, serve) = start(1).await;
         let python = client(&cluster, "python", serve.e2b_variables());
         python.succeed(&["-B", &script("full_quota.py"), "Waiting"]).await;
     });
@@ -114,7 +114,7 @@ fn create_resume_and_fork_wait_in_the_queue() {
 #[test]
 fn file_operations_outlive_the_agent_and_the_server() {
     in_network_namespace(async || {
-        let (mut cluster, serve) = Box::pin(start(1)).await;
+        let (mut cluster, serve) = start(1).await;
         let python = client(&cluster, "python", serve.e2b_variables());
         for is_agent in [true, false] {
             let killed = cluster.dir().join(format!("killed-{is_agent}")).display().to_string();
@@ -142,7 +142,7 @@ fn file_operations_outlive_the_agent_and_the_server() {
 #[test]
 fn a_request_that_names_its_image_in_metadata_never_gets_the_default_one() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start(1)).await;
+        let (cluster, serve) = start(1).await;
         let create = "import e2b, sys; print(e2b.Sandbox.create(metadata={'rl/image': sys.argv[1]}).sandbox_id)";
         let python = client(&cluster, "python", serve.e2b_variables());
         let refused = python.run(&["-c", create, "localhost/task:1"]).await;
@@ -164,7 +164,7 @@ fn a_request_that_names_its_image_in_metadata_never_gets_the_default_one() {
 #[test]
 fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
     in_network_namespace(async || {
-        let (mut cluster, serve, proxy) = Box::pin(start_with_proxy(3)).await;
+        let (mut cluster, serve, proxy) = start_with_proxy(3).await;
         let bossctl = Bossctl::of(&cluster);
         for tenant in ["alice", "bob"] {
             bossctl.succeed(&["create", "namespace", tenant]).await;

@@ -17,7 +17,7 @@ use bossctl::dev::shell_image;
 /// Runs a script in `egress/` on a node with this configuration, once `provider` is healthy.
 fn run(node_config: &'static str, provider: &'static str, arguments: &'static [&'static str]) {
     if requirements::are_met(&[]) && Clients::are_installed() {
-        let work = async move || Box::pin(run_on_cluster(node_config, provider, arguments)).await;
+        let work = async move || run_on_cluster(node_config, provider, arguments).await;
         net::in_new_namespaces(work).expect("root can create a network namespace");
     }
 }

@@ -79,7 +79,7 @@ fn every_example_is_tested_and_starts_with_a_comment() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_examples_behave_as_documented() {
     let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
-    Box::pin(check_all(&cluster)).await;
+    check_all(&cluster).await;
 }
 
 /// Pods run as an unprivileged user, as on nodes that `bossctl cluster init` creates.
@@ -90,7 +90,7 @@ async fn the_examples_work_as_an_unprivileged_user_that_cannot_read_the_node_key
     }
     let mut cluster =
         containers::cluster(Spec { servers: 1, pod_user: Some("nobody"), ..Spec::default() }).await;
-    Box::pin(check_all(&cluster)).await;
+    check_all(&cluster).await;
 
     let key =
         cluster.layout().node_directory(&cluster.layout().plan().nodes[0]).join("tls/node.key");

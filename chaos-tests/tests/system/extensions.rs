@@ -22,7 +22,7 @@ fn in_network_namespace(scenario: impl AsyncFnOnce() + Send + 'static) {
     if requirements::are_met(&[]) && Clients::are_installed() {
         net::in_new_namespaces(async move || {
             kube::prepare_network().expect("the network namespace can be configured");
-            Box::pin(scenario()).await;
+            scenario().await;
         })
         .expect("root can create a network namespace");
     }

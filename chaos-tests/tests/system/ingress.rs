@@ -54,12 +54,12 @@ fn an_ingress_routes_http_and_https_to_the_pods_of_its_namespace() {
         return;
     }
     let scenario = async || {
-        let cluster = Box::pin(start()).await;
+        let cluster = start().await;
         failures_have_distinct_status_codes().await;
         bodies_and_websockets_are_streamed().await;
-        Box::pin(certificate_problems_are_reported_as_conditions_and_events(&cluster)).await;
-        Box::pin(the_certificate_follows_its_secret(&cluster)).await;
-        Box::pin(another_namespace_gets_only_other_hosts(&cluster)).await;
+        certificate_problems_are_reported_as_conditions_and_events(&cluster).await;
+        the_certificate_follows_its_secret(&cluster).await;
+        another_namespace_gets_only_other_hosts(&cluster).await;
     };
     net::in_new_namespaces(scenario).expect("root can create a network namespace");
 }
@@ -264,10 +264,8 @@ async fn get(host: &str, path: &str) -> (u16, String) {
 async fn get_over_tls(trusted: &CertificateAuthority, path: &str) -> TestResult<(u16, String)> {
     let identity = Identity::from_pem(Pem { own: None, ca: trusted.cert_pem().into() })?;
     let address = format!("https://{}:443", Host::server(1).address()).parse()?;
-    let stream =
-        Box::pin(tls::connector(identity, ExpectedPeer::name(SHOP)?).connect(&address)).await?;
-    let (mut sender, connection) =
-        Box::pin(conn::http2::handshake(TokioExecutor::new(), stream)).await?;
+    let stream = tls::connector(identity, ExpectedPeer::name(SHOP)?).connect(&address).await?;
+    let (mut sender, connection) = conn::http2::handshake(TokioExecutor::new(), stream).await?;
     Tasks::new().spawn("client", OnExit::Log, async { drop(connection.await) });
     let request = Request::get(format!("https://{SHOP}{path}")).body(Full::new(Bytes::new()))?;
     Ok(read(sender.send_request(request).await?).await)

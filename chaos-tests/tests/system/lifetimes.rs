@@ -96,7 +96,7 @@ async fn pods_expire_on_schedule_across_leader_and_agent_restarts() {
         );
     }
     let [deleted, stopped, extended] = &all[..] else { unreachable!() };
-    Box::pin(shortening_a_lifetime_needs_the_delete_permission(&cluster, deleted)).await;
+    shortening_a_lifetime_needs_the_delete_permission(&cluster, deleted).await;
     let process =
         inspect::process_of(&deleted.pod().await.unwrap()).expect("the pod has a process");
 
@@ -133,7 +133,7 @@ async fn pods_expire_on_schedule_across_leader_and_agent_restarts() {
     let line = "run --class process --expires 2s --on-expiry stop sleep 600";
     let output = bossctl.run(&line.split(' ').collect::<Vec<_>>()).await;
     assert!(output.code == 125 && output.stderr.contains("Expired: "), "{output:?}");
-    Box::pin(interrupted_commands_report_the_expiry(&cluster, &client)).await;
+    interrupted_commands_report_the_expiry(&cluster, &client).await;
 }
 
 async fn interrupted_commands_report_the_expiry(cluster: &Cluster, client: &Client) {
@@ -152,7 +152,7 @@ async fn interrupted_commands_report_the_expiry(cluster: &Cluster, client: &Clie
     sandbox.stop(None).await.expect("stopping is idempotent");
     assert_failure(sandbox.dial(80).await.map(drop), InfrastructureFailure::Expired);
     let spawned = async { sandbox.spawn(shell("true")).await?.next().await };
-    assert_failure(Box::pin(spawned).await, InfrastructureFailure::Expired);
+    assert_failure(spawned.await, InfrastructureFailure::Expired);
 }
 
 async fn shortening_a_lifetime_needs_the_delete_permission(cluster: &Cluster, sandbox: &Sandbox) {

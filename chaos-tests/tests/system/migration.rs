@@ -17,8 +17,7 @@ fn the_examples_of_the_migration_guides_work() {
     if !requirements::are_met(&[]) || !Clients::are_installed() {
         return;
     }
-    net::in_new_namespaces(async || Box::pin(run()).await)
-        .expect("root can create a network namespace");
+    net::in_new_namespaces(async || run().await).expect("root can create a network namespace");
 }
 
 async fn run() {

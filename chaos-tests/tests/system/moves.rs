@@ -74,8 +74,8 @@ fn a_container_moves_on_request_for_a_drain_and_to_wake() {
     let run_cases = async || {
         let Some(cluster) = cluster(spec, |_| ()).await else { return };
         Box::pin(a_move_keeps_processes_files_commands_and_handles(&cluster)).await;
-        Box::pin(only_changed_memory_is_sent_during_the_pause(&cluster)).await;
-        Box::pin(a_pod_wakes_elsewhere_if_its_node_is_full(&cluster)).await;
+        only_changed_memory_is_sent_during_the_pause(&cluster).await;
+        a_pod_wakes_elsewhere_if_its_node_is_full(&cluster).await;
         wait_until_no_snapshot_is_left(&cluster).await;
     };
     net::in_new_namespaces(async || Box::pin(run_cases()).await)

@@ -123,7 +123,7 @@ fn an_isolated_leader_is_replaced_and_rejoins() {
     }
     let placement = Placement::Isolated(Isolation::default());
     net::in_new_namespaces(async || {
-        Box::pin(isolate_leader(Spec { servers: 3, nodes: 1, placement, ..Spec::default() })).await
+        isolate_leader(Spec { servers: 3, nodes: 1, placement, ..Spec::default() }).await
     })
     .expect("root can create a network namespace");
 }

@@ -86,8 +86,7 @@ fn policies_are_enforced_on_all_paths_even_while_an_agent_or_the_server_is_down(
     if !requirements::are_met(&[]) {
         return;
     }
-    net::in_new_namespaces(async || Box::pin(run()).await)
-        .expect("root can create a network namespace");
+    net::in_new_namespaces(async || run().await).expect("root can create a network namespace");
 }
 
 /// Pods that are not labelled as guests may connect to `web`.
@@ -104,7 +103,7 @@ fn a_claimed_sandbox_is_not_used_before_the_policies_for_its_labels_are_in_force
     if !requirements::are_met(&[]) {
         return;
     }
-    net::in_new_namespaces(async || Box::pin(check_claimed_sandboxes()).await)
+    net::in_new_namespaces(async || check_claimed_sandboxes().await)
         .expect("root can create a network namespace");
 }
 

@@ -55,7 +55,7 @@ fn pods_with_the_same_host_port_never_share_a_node() {
         placement: Placement::Isolated(Isolation::default()),
         ..Spec::default()
     };
-    net::in_new_namespaces(async || Box::pin(check_host_port_conflicts(spec)).await)
+    net::in_new_namespaces(async || check_host_port_conflicts(spec).await)
         .expect("root can create a network namespace");
 }
 
@@ -143,7 +143,7 @@ fn a_service_routes_to_pods_on_all_nodes_even_while_agents_are_down() {
         placement: Placement::Isolated(Isolation::default()),
         ..Spec::default()
     };
-    net::in_new_namespaces(async || Box::pin(check_service_routing(spec)).await)
+    net::in_new_namespaces(async || check_service_routing(spec).await)
         .expect("root can create a network namespace");
 }
 
@@ -273,7 +273,7 @@ fn nginx_and_redis_serve_each_other_and_external_clients_even_while_agents_are_d
         placement: Placement::Isolated(Isolation::default()),
         ..Spec::default()
     };
-    net::in_new_namespaces(async || Box::pin(check_nginx_and_redis(spec)).await)
+    net::in_new_namespaces(async || check_nginx_and_redis(spec).await)
         .expect("root can create a network namespace");
 }
 

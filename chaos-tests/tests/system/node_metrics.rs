@@ -44,7 +44,7 @@ fn the_usage_of_a_pod_is_exported_and_kept_as_history() {
     if !requirements::are_met(&[]) {
         return;
     }
-    net::in_new_namespaces(async || Box::pin(check_usage()).await)
+    net::in_new_namespaces(async || check_usage().await)
         .expect("root can create a network namespace");
 }
 
@@ -65,8 +65,8 @@ async fn check_usage() {
     let address = format!("{}:8080", pod.status.unwrap_or_default().pod_ip);
     cluster.wait("the pod serves its file", async || http::get(&address, "/file").await).await;
 
-    Box::pin(check_export(&cluster)).await;
-    Box::pin(check_history(&cluster, pod.metadata.unwrap_or_default().uid)).await;
+    check_export(&cluster).await;
+    check_history(&cluster, pod.metadata.unwrap_or_default().uid).await;
     check_failure_counters(&cluster).await;
 }
 
@@ -134,7 +134,7 @@ async fn check_history(cluster: &Cluster, uid: String) {
             history_seconds: 3_600,
             ..v1::UsageRequest::default()
         };
-        Box::pin(client.usage(request)).await.expect("the node responds")
+        client.usage(request).await.expect("the node responds")
     };
     let is_recorded = async || {
         let pod = history("default", &uid).await.pods.pop().unwrap_or_default();

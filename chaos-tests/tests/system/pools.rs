@@ -196,7 +196,7 @@ async fn one_call_creates_claims_or_deletes_a_thousand_sandboxes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_sandbox_is_claimed_twice_during_leader_failures() {
     let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
-    for check in Box::pin(pools::claim_under_faults(&mut cluster)).await {
+    for check in pools::claim_under_faults(&mut cluster).await {
         assert!(check.verdict.is_valid(), "{check:?}");
     }
     cluster.assert_states_are_equal().await;

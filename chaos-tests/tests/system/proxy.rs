@@ -63,16 +63,15 @@ fn the_proxy_routes_to_any_port_of_a_pod_and_only_with_permission() {
     let scenario = async || {
         let fixture = Fixture::start().await;
         let sequential_cases = async {
-            Box::pin(fixture.a_request_waits_for_its_pod()).await;
-            Box::pin(fixture.unauthorized_callers_cannot_tell_which_pods_exist()).await;
-            Box::pin(fixture.a_link_works_in_a_browser_and_no_token_reaches_the_pod()).await;
-            Box::pin(fixture.bodies_are_streamed_in_both_versions_of_http()).await;
-            Box::pin(fixture.a_public_port_needs_no_token()).await;
-            Box::pin(fixture.a_sandbox_token_allows_one_pod_while_its_creator_has_permission())
-                .await;
-            Box::pin(fixture.tokens_and_links_follow_the_sandbox_id()).await;
-            Box::pin(fixture.a_request_wakes_an_idle_pod()).await;
-            Box::pin(fixture.failures_have_distinct_errors()).await;
+            fixture.a_request_waits_for_its_pod().await;
+            fixture.unauthorized_callers_cannot_tell_which_pods_exist().await;
+            fixture.a_link_works_in_a_browser_and_no_token_reaches_the_pod().await;
+            fixture.bodies_are_streamed_in_both_versions_of_http().await;
+            fixture.a_public_port_needs_no_token().await;
+            fixture.a_sandbox_token_allows_one_pod_while_its_creator_has_permission().await;
+            fixture.tokens_and_links_follow_the_sandbox_id().await;
+            fixture.a_request_wakes_an_idle_pod().await;
+            fixture.failures_have_distinct_errors().await;
         };
         // Run the last case concurrently, because it lasts the proxy's whole `wait_seconds`.
         tokio::join!(sequential_cases, Box::pin(fixture.a_pod_that_does_not_start_is_not_ready()));
@@ -265,7 +264,7 @@ impl Fixture {
             get("8083-web", "/cgi-bin/count").method("POST").header(TOKEN_HEADER, &self.admin);
         assert_eq!(body_or_error(self.send(post, vec![1; 8_000_000]).await).await, "8000000\n");
 
-        let stream = Box::pin(self.connect_with_tls()).await;
+        let stream = self.connect_with_tls().await;
         let handshake = Box::pin(conn::http2::handshake(TokioExecutor::new(), stream));
         let (mut sender, connection) = handshake.await.expect("the HTTP/2 handshake succeeds");
         Tasks::new().spawn("client", OnExit::Log, async { drop(connection.await) });
@@ -294,7 +293,7 @@ impl Fixture {
         let name = ExpectedPeer::name("boss.localhost").expect("the DNS name is valid");
         let address = format!("https://{}:443", self.proxy.ip()).parse().expect("the value parses");
         let connector = tls::connector(identity.expect("the CA is valid PEM"), name);
-        Box::pin(connector.connect(&address)).await.expect("the proxy's certificate is trusted")
+        connector.connect(&address).await.expect("the proxy's certificate is trusted")
     }
 
     async fn a_public_port_needs_no_token(&self) {

@@ -33,7 +33,7 @@ async fn a_request_waits_through_a_failover_and_ends_with_its_timeout_or_lease()
     let bossctl = Bossctl::of(&cluster);
     let client = cluster.client(1);
     assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], QUOTA).await.code, 0);
-    let first = Box::pin(hibernation::start(&client, counter("first"))).await;
+    let first = hibernation::start(&client, counter("first")).await;
     hibernation::assert_fails(&bossctl, &format!("run {IMAGE} true"), "quota").await;
     let line = format!("run --queue=1s {IMAGE} true");
     hibernation::assert_fails(&bossctl, &line, "not admitted within 1s").await;
@@ -95,12 +95,12 @@ async fn a_borrower_hibernates_for_a_guaranteed_namespace_and_continues_afterwar
         .await;
     let mut pod = whole_node(&client, "borrower").await;
     pod.spec.get_or_insert_default().hibernation.get_or_insert_default().on_preemption = true;
-    let borrower = Box::pin(hibernation::start(&client, pod)).await;
+    let borrower = hibernation::start(&client, pod).await;
     let before = first_reading(&cluster, &borrower).await;
 
     let mut pod = queued(whole_node(&client, "owner").await, v1::QueueRequest::default());
     "owner".clone_into(&mut pod.metadata.get_or_insert_default().namespace);
-    let owner = Box::pin(hibernation::start(&client, pod)).await;
+    let owner = hibernation::start(&client, pod).await;
     let pod = borrower.pod().await.unwrap();
     assert!(is_hibernated(&pod) && queue::request(&pod).is_some(), "{pod:?}");
     let command = Box::pin(hibernation::assert_continues(&borrower, &before));
@@ -111,7 +111,7 @@ async fn first_reading(
     cluster: &Cluster,
     sandbox: &Sandbox,
 ) -> boss_chaos_tests::checkers::moves::Reading {
-    cluster.wait("the counter runs", async || Box::pin(read(sandbox)).await).await
+    cluster.wait("the counter runs", async || read(sandbox).await).await
 }
 
 mod long {
@@ -122,9 +122,7 @@ mod long {
         let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
         let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };
         let client = cluster.client(1);
-        let start = async |name| {
-            Box::pin(hibernation::start(&client, whole_node(&client, name).await)).await
-        };
+        let start = async |name| hibernation::start(&client, whole_node(&client, name).await).await;
         let paused = start("paused").await;
         let elsewhere = start("elsewhere").await;
         let before = first_reading(&cluster, &paused).await;

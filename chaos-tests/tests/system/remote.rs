@@ -92,7 +92,7 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     if !requirements::is_root() {
         return;
     }
-    let mut remote = Box::pin(containers::cluster(Spec::default())).await;
+    let mut remote = containers::cluster(Spec::default()).await;
     apply(&remote, ROLE).await;
     let local = Cluster::prepare(Spec::default());
     let server = &remote.addresses(1).api;
@@ -109,7 +109,7 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     set_token(&local, &remote.token("near", &[])).await;
     bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready", "--timeout=2m"]).await;
     let sandbox = Sandbox::named(&local.client(1), NAMESPACE, POD);
-    Box::pin(commands_files_and_ports_work(&local, &sandbox)).await;
+    commands_files_and_ports_work(&local, &sandbox).await;
 
     sandbox.stop(None).await.expect("the sandbox stops");
     sandbox.start(Default::default()).await.expect("the sandbox starts");
@@ -135,7 +135,7 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     assert_eq!(once.wait_exit().await.expect("the command exits"), 3);
     wait_for_log(&local, "once", "hush\n").await;
     assert!(!format!("{:?}", list_all(&remote, Kind::Pod).await).contains("hush"));
-    Box::pin(a_template_supplies_defaults_but_no_privileges(&local, &remote)).await;
+    a_template_supplies_defaults_but_no_privileges(&local, &remote).await;
 
     let run = ["run", "--rm", "-i", "--class", "remote", "--pull", "never", "localhost/shell"];
     let echoed = bossctl.run_with_input(&[&run[..], &["cat"]].concat(), "there and back").await;

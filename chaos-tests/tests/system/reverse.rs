@@ -22,7 +22,7 @@ fn test(
     net::in_new_namespaces(async move || {
         let placement = Placement::Isolated(Isolation::default());
         let spec = Spec { servers, nodes, placement, ..Spec::default() };
-        let Some(cluster) = Box::pin(crate::hibernation::cluster(spec, |_| ())).await else {
+        let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else {
             return;
         };
         let variables = vec![
@@ -32,7 +32,7 @@ fn test(
             ("PYTHON_IMAGE", binaries::find_tool("tools/python.tar")),
         ];
         let python = Bossctl::of(&cluster).with_program(Clients::path("python"), variables);
-        Box::pin(scenario(cluster, python)).await;
+        scenario(cluster, python).await;
     })
     .expect("root can create a network namespace");
 }

@@ -85,7 +85,7 @@ fn docker_gvisor_and_runc_run_pods_with_the_same_network_volumes_and_guards() {
             return boss_base::skip::missing(format!("{program} is not installed"));
         }
     }
-    net::in_new_namespaces(async || Box::pin(check_all_runtimes()).await)
+    net::in_new_namespaces(async || check_all_runtimes().await)
         .expect("root can create a network namespace");
 }
 
@@ -125,7 +125,7 @@ async fn check_all_runtimes() {
         let script = "hostname; id -u; id -g; (true >/file) || echo read-only";
         let inside = bossctl.succeed(&["exec", &name, "--", "sh", "-c", script]).await;
         assert_eq!(inside, format!("{name}\n1000\n2000\nread-only\n"));
-        Box::pin(crate::commands::commands_work_through_a_relay(&cluster, &name)).await;
+        crate::commands::commands_work_through_a_relay(&cluster, &name).await;
     }
     for runtime in [&[][..], &["--runtime", "docker"], &["--runtime", "runc"]] {
         let args =

@@ -48,16 +48,16 @@ async fn a_program_uses_sandboxes_from_their_creation_to_their_removal() {
     let client = cluster.client(1);
     let sandbox =
         create_ready_sandbox(&client, shell_pod("box", "echo started; exec sleep 600")).await;
-    Box::pin(commands_run_buffered(&cluster, &sandbox)).await;
-    Box::pin(commands_run_streamed(&sandbox)).await;
-    Box::pin(files_are_read_and_written(&cluster, &sandbox)).await;
-    Box::pin(ports_are_byte_streams(&sandbox)).await;
-    Box::pin(other_callers_have_their_own_permissions(&cluster, &sandbox)).await;
-    Box::pin(a_sandbox_stops_and_starts(&sandbox)).await;
-    Box::pin(a_handle_never_acts_on_a_later_pod_of_the_same_name(&client, &sandbox)).await;
-    Box::pin(pods_that_fail_to_start_report_the_reason(&cluster)).await;
-    Box::pin(a_lifetime_is_extended(&client)).await;
-    Box::pin(lists_are_paginated(&cluster)).await;
+    commands_run_buffered(&cluster, &sandbox).await;
+    commands_run_streamed(&sandbox).await;
+    files_are_read_and_written(&cluster, &sandbox).await;
+    ports_are_byte_streams(&sandbox).await;
+    other_callers_have_their_own_permissions(&cluster, &sandbox).await;
+    a_sandbox_stops_and_starts(&sandbox).await;
+    a_handle_never_acts_on_a_later_pod_of_the_same_name(&client, &sandbox).await;
+    pods_that_fail_to_start_report_the_reason(&cluster).await;
+    a_lifetime_is_extended(&client).await;
+    lists_are_paginated(&cluster).await;
 
     let sandbox = Sandbox::get(&client, "default", "box").await.unwrap();
     let mut pipes = sandbox.spawn(shell("echo; exec sleep 600")).await.unwrap().into_pipes();

@@ -41,7 +41,7 @@ spec:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_replicas_are_spread_over_twenty_simulated_nodes() {
-    Box::pin(schedule_replicas(200, 20)).await;
+    schedule_replicas(200, 20).await;
 }
 
 mod long {
@@ -49,7 +49,7 @@ mod long {
     /// a busy host.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_thousand_replicas_are_placed_on_a_hundred_simulated_nodes() {
-        let elapsed_ms = Box::pin(super::schedule_replicas(1_000, 100)).await;
+        let elapsed_ms = super::schedule_replicas(1_000, 100).await;
         assert!(elapsed_ms < 45_000, "scheduling took {elapsed_ms} ms");
     }
 }

@@ -115,9 +115,9 @@ async fn a_container_is_saved_started_elsewhere_rolled_back_and_forked() {
     let source = Sandbox::get(&client, "default", "source").await.unwrap();
     assert_eq!(shell(&source, INSPECT).await.unwrap(), before);
 
-    Box::pin(forks_are_separate_and_share_one_copy(&cluster, &source)).await;
-    Box::pin(other_tenants_are_denied(&cluster)).await;
-    Box::pin(quota_and_expiry_are_enforced(&cluster, &source)).await;
+    forks_are_separate_and_share_one_copy(&cluster, &source).await;
+    other_tenants_are_denied(&cluster).await;
+    quota_and_expiry_are_enforced(&cluster, &source).await;
 
     // A running pod keeps the files of a deleted snapshot until the pod is deleted too.
     bossctl.succeed(&["delete", "snapshot", "saved"]).await;
@@ -350,7 +350,7 @@ async fn acknowledged_snapshots_survive_leader_and_node_loss_and_are_replicated_
         return;
     }
     let mut cluster = Cluster::start(Spec { servers: 3, nodes: 3, ..Spec::default() }).await;
-    let checks = Box::pin(restore_after_losses(&mut cluster)).await;
+    let checks = restore_after_losses(&mut cluster).await;
     let is_copied = async || {
         let mut nodes = status(&cluster, "source-0-0").await.nodes;
         nodes.sort();

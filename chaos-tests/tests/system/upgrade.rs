@@ -107,6 +107,6 @@ async fn a_cluster_is_upgraded_under_load_and_nothing_is_lost_or_restarted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_prepared_image_runs_on_old_and_new_agents_and_survives_their_upgrade() {
     if boss_chaos_tests::requirements::is_root() {
-        Box::pin(crate::images::lazy::check_upgrade(&release_dir())).await;
+        crate::images::lazy::check_upgrade(&release_dir()).await;
     }
 }

@@ -149,7 +149,7 @@ mod long {
                 wait_for_runs(cluster, "default", runs).await;
             }
         };
-        let id = Box::pin(restore_alongside(&mut cluster, after_snapshot)).await;
+        let id = restore_alongside(&mut cluster, after_snapshot).await;
         cluster.stop_server(id).await;
         collect_every_second(&cluster, id);
         cluster.start_server(id);

@@ -82,7 +82,7 @@ fn on_cluster(configure: fn(&Path) -> String, test: impl AsyncFnOnce(Cluster) + 
         cluster.configure_nodes(&configure(cluster.dir()));
         shell_image::preload(cluster.layout()).unwrap();
         cluster.isolate_machines(spec.placement).await;
-        Box::pin(test(cluster.bring_up().await)).await;
+        test(cluster.bring_up().await).await;
     };
     net::in_new_namespaces(run).expect("root can create a network namespace");
 }
@@ -191,7 +191,7 @@ fn a_microvm_has_the_network_volumes_and_lifecycle_of_a_container() {
             let agent = cluster.node(0).unwrap().id().pid.to_string();
             assert_ne!(namespace(&qemu.to_string()), namespace(&agent));
         }
-        Box::pin(crate::commands::commands_work_through_a_relay(&cluster, "microvm")).await;
+        crate::commands::commands_work_through_a_relay(&cluster, "microvm").await;
         let local = cluster.dir().join("file");
         fs::write(&local, "kept").unwrap();
         bossctl.succeed(&["cp", local.to_str().unwrap(), "microvm:/file"]).await;
@@ -348,7 +348,7 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
         apply(&bossctl, &with_disk("disguised", "disguised.img")).await;
         wait_for_text(&cluster, &["describe", "pod", "backed"], "never followed").await;
         wait_for_text(&cluster, &["describe", "pod", "disguised"], "no bootable device").await;
-        Box::pin(a_download_is_checked(&cluster, &dir, &example)).await;
+        a_download_is_checked(&cluster, &dir, &example).await;
 
         let log = wait_for_text(&cluster, &["logs", "vm"], "hello from cloud-init\n").await;
         assert!(!log.contains('\x1b'), "{log:?}");

@@ -35,12 +35,12 @@ async fn a_full_node_gives_up_only_as_many_warm_sandboxes_as_requests_need() {
     let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
     let (cluster, _nodes) = Cluster::start_with_simulated_nodes(spec).await;
     let client = cluster.client(cluster.leader().await);
-    Box::pin(start(&client, labelled("lasting", 600))).await;
+    start(&client, labelled("lasting", 600)).await;
     for name in ["warm-1", "warm-2", "warm-3"] {
-        Box::pin(start(&client, labelled(name, warm::EXPIRY_SECONDS))).await;
+        start(&client, labelled(name, warm::EXPIRY_SECONDS)).await;
     }
-    assert_eq!(Box::pin(start(&client, pod("plain"))).await, "lpww");
+    assert_eq!(start(&client, pod("plain")).await, "lpww");
     let mut queued = pod("queued");
     queued.spec.get_or_insert_default().queue = Some(QueueRequest::default());
-    assert_eq!(Box::pin(start(&client, queued)).await, "lpqw");
+    assert_eq!(start(&client, queued).await, "lpqw");
 }

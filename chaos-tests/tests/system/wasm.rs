@@ -38,7 +38,7 @@ fn on_cluster(test: impl AsyncFnOnce(&Cluster, &Bossctl) + Send + 'static) {
         shell_image::preload(cluster.layout()).unwrap();
         cluster.isolate_machines(spec.placement).await;
         let cluster = cluster.bring_up().await;
-        Box::pin(test(&cluster, &Bossctl::of(&cluster))).await;
+        test(&cluster, &Bossctl::of(&cluster)).await;
     };
     net::in_new_namespaces(run).expect("root can create a network namespace");
 }

@@ -123,7 +123,7 @@ fn no_request_fails_while_twenty_pods_are_replaced_and_leader_and_agent_are_kill
         placement: Placement::Isolated(Isolation::default()),
         ..Spec::default()
     };
-    net::in_new_namespaces(async || Box::pin(replace_under_load(spec)).await)
+    net::in_new_namespaces(async || replace_under_load(spec).await)
         .expect("root can create a network namespace");
 }
 

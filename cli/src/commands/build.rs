@@ -43,7 +43,7 @@ async fn build(
     session: &Session,
     started: &mut Option<Build>,
 ) -> Result<Exit, Failure> {
-    let request = Box::pin(request::from_args(args)).await?;
+    let request = request::from_args(args).await?;
     let start = Box::pin(Build::start(&session.client, &session.namespace, request));
     let build = started
         .insert(terminal::with_spinner("uploading the context", start).await.map_err(failure)?);
@@ -51,13 +51,13 @@ async fn build(
         terminal::print(&format!("{}\n", build.name()));
         return Ok(Exit::Ok);
     }
-    let status = Box::pin(follow(build, Progress::new(args))).await.map_err(failure)?;
+    let status = follow(build, Progress::new(args)).await.map_err(failure)?;
     if args.tag.is_empty() {
         terminal::print(&format!("{}\n", snapshots::image(&status.snapshot_name)));
     }
     for tag in &args.tag {
         if args.push {
-            Box::pin(pod_snapshot::push(status.snapshot_name.clone(), tag, session)).await?;
+            pod_snapshot::push(status.snapshot_name.clone(), tag, session).await?;
         } else {
             terminal::print(&format!("{tag}\n"));
         }

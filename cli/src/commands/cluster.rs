@@ -29,9 +29,9 @@ const HTTP_DEFAULT: &str = "127.0.0.1:7402";
 pub(super) async fn run(args: args::Cluster, global: &Global) -> Result<Exit, Failure> {
     match args {
         #[cfg(target_os = "linux")]
-        args::Cluster::Up(args) => Box::pin(up::up(&args, global)).await,
+        args::Cluster::Up(args) => up::up(&args, global).await,
         #[cfg(target_os = "linux")]
-        args::Cluster::Down(args) => Box::pin(up::down(&args)).await,
+        args::Cluster::Down(args) => up::down(&args).await,
         args::Cluster::Status { output } => status::run(output, &Session::open(global)?).await,
         args::Cluster::Members { output } => members(output, &Session::open(global)?).await,
         args::Cluster::TransferLeader { to } => {

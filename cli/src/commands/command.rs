@@ -38,7 +38,7 @@ const SIGPIPE: u32 = 13;
 
 pub(super) async fn run(args: Commands, session: &Session) -> Result<Exit, Failure> {
     match args {
-        Commands::Run(args) => Box::pin(start(*args, session)).await,
+        Commands::Run(args) => start(*args, session).await,
         Commands::Ls(args) => list(&args, session).await,
         Commands::Follow(args) => {
             attach(&args.command, args.offset, args.stdin.then_some(args.detach_keys), session)
@@ -74,7 +74,7 @@ pub(super) async fn attach(
         number = signals.termination() => return Ok(signals::exit_status(number)),
     };
     let pod = sandbox(&command.location, session)?;
-    Box::pin(follow(stream.map_err(&to_failure)?, &pod, keys, signals)).await.map_err(to_failure)
+    follow(stream.map_err(&to_failure)?, &pod, keys, signals).await.map_err(to_failure)
 }
 
 fn sandbox(location: &ContainerRef, session: &Session) -> Result<Sandbox, Failure> {
@@ -130,7 +130,7 @@ async fn start(args: RunCommand, session: &Session) -> Result<Exit, Failure> {
         number = signals.termination() => return Ok(signals::exit_status(number)),
     };
     let keys = args.stdin.then_some(args.detach_keys);
-    Box::pin(follow(stream, &sandbox, keys, signals)).await.map_err(failed)
+    follow(stream, &sandbox, keys, signals).await.map_err(failed)
 }
 
 /// Streams a command's output until it exits or the user detaches. With `detach_keys`, standard
@@ -200,7 +200,7 @@ async fn print_output(stream: &mut CommandStream) -> Result<Option<Box<v1::Comma
 async fn explain_exit(record: &v1::Command, sandbox: &Sandbox) -> Exit {
     let code = exit_for_record(record);
     if record.state() == State::Interrupted {
-        Box::pin(lifetime::explain_interruption(sandbox)).await;
+        lifetime::explain_interruption(sandbox).await;
     }
     code
 }

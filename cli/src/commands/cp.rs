@@ -49,9 +49,9 @@ pub(super) async fn run(args: Cp, session: &Session) -> Result<Exit, Failure> {
     };
     let sandbox = session.sandbox(&pod).container(container);
     let copied = if into_pod {
-        Box::pin(copy_in(local, &sandbox, &path)).await
+        copy_in(local, &sandbox, &path).await
     } else {
-        Box::pin(copy_out(&sandbox, &path, local)).await
+        copy_out(&sandbox, &path, local).await
     };
     match copied {
         Ok(Totals { skipped, .. }) => {

@@ -119,7 +119,7 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
         #[cfg(target_os = "linux")]
         report.machine.extend(installation::check(&machine).await);
         #[cfg(target_os = "linux")]
-        report.machine.extend(Box::pin(readiness::check(&machine)).await);
+        report.machine.extend(readiness::check(&machine).await);
         // Look for provider binaries locally only if no agent reported on the sandbox classes,
         // because the agents' reports are more reliable.
         if !report.cluster.iter().any(|finding| finding.check.starts_with(classes::PREFIX)) {
@@ -136,7 +136,7 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
 /// Prints the host problems that will keep pods from working on this machine, and advice on swap.
 #[cfg(target_os = "linux")]
 pub(super) async fn warn_about_problems(machine: &Machine) {
-    let findings = [host::check(machine), Box::pin(readiness::check(machine)).await].concat();
+    let findings = [host::check(machine), readiness::check(machine).await].concat();
     for finding in &findings {
         let level = match finding.status {
             Status::Warning | Status::Error => "warning",

@@ -28,7 +28,7 @@ use crate::{
 
 pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, Failure> {
     if let Some(time) = args.deadline {
-        return Box::pin(deadline::run(args, time, session)).await;
+        return deadline::run(args, time, session).await;
     }
     // Cordon first, so that no new pod is scheduled while the others are evicted.
     cordon::run(&args.cordon, session, Scheduling::Disabled).await?;
@@ -53,11 +53,11 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
     let (joined, mut to_evict): (Vec<_>, Vec<_>) = to_evict
         .into_iter()
         .partition(|pod| pod.spec.as_ref().and_then(boss_proto::shared_network::owner).is_some());
-    if let Some(exit) = Box::pin(evict::evict_all(&joined, args, deadline, session)).await {
+    if let Some(exit) = evict::evict_all(&joined, args, deadline, session).await {
         return Ok(exit);
     }
     let moves::Remaining { unmoved, hibernated } =
-        Box::pin(moves::move_pods(to_move, args, deadline, session)).await?;
+        moves::move_pods(to_move, args, deadline, session).await?;
     to_evict.extend(pods_to_delete(&nodes.join(", "), &unmoved, args)?);
     if !args.move_volumes {
         let claims = Box::pin(session.client.claim_warnings(&nodes, &to_evict));
@@ -70,7 +70,7 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
         return Ok(exit);
     }
     if args.move_volumes {
-        Box::pin(moves::move_claims(&nodes, &hibernated, args, deadline, session)).await?;
+        moves::move_claims(&nodes, &hibernated, args, deadline, session).await?;
     }
     if !args.cordon.dry_run.is_enabled() {
         replacements.wait(deadline, session).await?;

@@ -29,11 +29,11 @@ pub(super) async fn run(args: &args::Egress, session: &Session) -> Result<Exit, 
         ..NetworkUpdate::default()
     };
     if update == NetworkUpdate::default() {
-        Box::pin(show(args, &sandbox)).await.map_err(|error| {
+        show(args, &sandbox).await.map_err(|error| {
             Failure::from_sandbox(format!("cannot read the egress log of {key}"), &error)
         })?;
     } else {
-        Box::pin(sandbox.update_network(update)).await.map_err(|error| {
+        sandbox.update_network(update).await.map_err(|error| {
             Failure::from_sandbox(format!("cannot change the egress rules of {key}"), &error)
         })?;
         terminal::print(&format!("pod/{} egress updated\n", sandbox.key().name));
@@ -61,7 +61,7 @@ async fn show(args: &args::Egress, sandbox: &Sandbox) -> Result<(), Error> {
         }
         shown = entries.iter().map(cells).collect();
         tokio::time::sleep(POLL_INTERVAL).await;
-        (is_last, entries) = match Box::pin(poll(sandbox)).await {
+        (is_last, entries) = match poll(sandbox).await {
             Err(Error::NotFound(_)) => return Ok(()),
             polled => polled?,
         };

@@ -79,7 +79,7 @@ pub(super) async fn reattach(
         let location = args::command::ContainerRef { pod: args.pod, container: args.container };
         let process = args::command::CommandRef { location, id: name };
         let keys = (!args.no_stdin).then_some(args.detach_keys);
-        return Box::pin(super::command::attach(&process, 0, keys, session)).await;
+        return super::command::attach(&process, 0, keys, session).await;
     }
     let pod = target::pod(&args.pod)?;
     let action = format!("cannot attach to session {name} of pods/{pod}");
@@ -172,7 +172,7 @@ impl RemoteProgram {
         drop(keyboard);
         if matches!(&outcome, Outcome::Exited(status) if matches!(status.code(), Some(EXIT_SIGHUP | EXIT_SIGKILL)))
         {
-            Box::pin(lifetime::explain_interruption(&self.sandbox)).await;
+            lifetime::explain_interruption(&self.sandbox).await;
         }
         Ok(self.exit(&outcome, offset.is_some()))
     }

@@ -33,7 +33,7 @@ pub(super) async fn run(args: &File, session: &Session) -> Result<Exit, Failure>
         return Err(Failure::bad_input(action, "the destination names another pod")
             .with_hint("use bossctl cp, or write ./NAME for a file name with a colon"));
     }
-    let result = Box::pin(perform(args, files, path)).await;
+    let result = perform(args, files, path).await;
     result
         .map(|()| Exit::Ok)
         .map_err(|error| Failure::from_sandbox(sandbox.key().to_string(), &error))

@@ -40,7 +40,7 @@ pub(super) async fn run(args: &Gc, session: &Session) -> Result<Exit, Failure> {
             dry_run: args.dry_run.is_enabled(),
             ..DeleteOptions::default()
         };
-        let result = Box::pin(pods.delete(&metadata.name, &options)).await;
+        let result = pods.delete(&metadata.name, &options).await;
         (metadata.name, result)
     };
     let mut results = pin!(bulk::request_each(old, delete));

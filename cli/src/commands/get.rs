@@ -30,7 +30,7 @@ pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Fai
         return show(&keys, args, session).await;
     }
     if sandbox_classes::is_requested(args) {
-        return Box::pin(sandbox_classes::run(args, session)).await;
+        return sandbox_classes::run(args, session).await;
     }
     let target = target::parse(&args.references)?;
     if args.watch {

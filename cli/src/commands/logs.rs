@@ -25,11 +25,11 @@ use crate::{
 
 pub(super) async fn run(args: &args::Logs, session: &Session) -> Result<Exit, Failure> {
     if args.history {
-        return Box::pin(recorded::run(args, session)).await;
+        return recorded::run(args, session).await;
     }
     match print_current(args, session).await {
         Err(failure) if failure.exit == Exit::NotFound => {
-            Box::pin(recorded::fall_back(args, session, failure)).await
+            recorded::fall_back(args, session, failure).await
         }
         result => result,
     }
@@ -86,7 +86,7 @@ async fn show(sandbox: Sandbox, args: &args::Logs, mut printer: Printer) -> Resu
         }
         Ok::<_, sandbox::Error>(())
     };
-    Box::pin(printing).await.map_err(|error| {
+    printing.await.map_err(|error| {
         let action = format!("cannot read the log of pods/{}", sandbox.key().name);
         Failure::from_sandbox(action, &error)
     })

@@ -26,9 +26,7 @@ use crate::{
 pub(super) async fn run(args: args::Node, global: &Global) -> Result<Exit, Failure> {
     match args {
         args::Node::Join(args) => join(&args, global).await,
-        args::Node::Autoscale(args) => {
-            Box::pin(autoscale::run(&args, &Session::open(global)?)).await
-        }
+        args::Node::Autoscale(args) => autoscale::run(&args, &Session::open(global)?).await,
     }
 }
 

@@ -33,14 +33,12 @@ const CONCURRENT_WATCHES_MAX: usize = 16;
 
 pub(super) async fn run(args: args::PodSnapshot, session: &Session) -> Result<Exit, Failure> {
     match args {
-        args::PodSnapshot::Create(args) => Box::pin(create(&args, session)).await,
+        args::PodSnapshot::Create(args) => create(&args, session).await,
         args::PodSnapshot::Restore { pod, name, container } => {
             let sandbox = find(&pod, session).await?.container(container);
-            Box::pin(restore(&sandbox, &name)).await
+            restore(&sandbox, &name).await
         }
-        args::PodSnapshot::Push { name, reference } => {
-            Box::pin(push(name, &reference, session)).await
-        }
+        args::PodSnapshot::Push { name, reference } => push(name, &reference, session).await,
     }
 }
 

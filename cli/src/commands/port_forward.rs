@@ -44,7 +44,7 @@ enum Destination {
 
 pub(super) async fn run(args: PortForward, global: &Global) -> Result<Exit, Failure> {
     if args.reverse {
-        return Box::pin(reverse::run(args, global)).await;
+        return reverse::run(args, global).await;
     }
     let all_ports: Vec<Ports> = parse_ports(&args.ports)?;
     let session = &Session::open(global)?;

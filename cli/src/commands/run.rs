@@ -42,7 +42,7 @@ pub(super) async fn run(mut args: args::Run, session: &Session) -> Result<Exit, 
         super::pod_snapshot::fill_run(&mut args, session).await?;
         module::upload(&mut args, session).await
     };
-    let filled = Box::pin(fill).await;
+    let filled = fill.await;
     let result = match filled {
         Ok(()) => Box::pin(create_with_lease(&args, session)).await,
         Err(failure) => Err(failure),
@@ -100,7 +100,7 @@ async fn create_and_follow(
     let mut attempt = 1;
     loop {
         pod.metadata.get_or_insert_default().owner_references.extend(lease.map(Lease::owner));
-        let queue_lease = Box::pin(lease::for_queue(&mut pod, session)).await?;
+        let queue_lease = lease::for_queue(&mut pod, session).await?;
         let new = Box::pin(create_with_pull_secret(pod.clone(), args, session)).await?;
         let started = tokio::select! {
             started = new.wait_until_started() => started,

@@ -150,7 +150,7 @@ async fn handle(
         let recipient = recipient.borrow().clone();
         interrupts += usize::from(number == SIGINT && recipient.is_some());
         if let Some(recipient) = recipient.filter(|_| interrupts < INTERRUPTS_MAX) {
-            let is_delivered = Box::pin(recipient.deliver(number)).await;
+            let is_delivered = recipient.deliver(number).await;
             if matches!(number, SIGUSR1 | SIGUSR2) {
                 continue;
             }

@@ -43,9 +43,9 @@ pub(super) async fn run(args: Snapshot, global: &Global) -> Result<Exit, Failure
             save_next(&dir, count, &Session::open(global)?).await
         }
         Snapshot::Backup => bucket::back_up(&Session::open(global)?).await,
-        Snapshot::List(config) => Box::pin(bucket::list(&config.server_config)).await,
+        Snapshot::List(config) => bucket::list(&config.server_config).await,
         Snapshot::Fetch { file, backup, config } => {
-            Box::pin(bucket::fetch(&file, backup, &config.server_config)).await
+            bucket::fetch(&file, backup, &config.server_config).await
         }
         Snapshot::Verify { file, output } => verify(&file, output),
         Snapshot::Restore(args) => restore(args).await,

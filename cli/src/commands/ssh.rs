@@ -131,7 +131,7 @@ async fn serve(host: &str, session: &Session) -> Result<Exit, Failure> {
     let _servers = session.follow_servers();
     let sandbox = Sandbox::named(&session.client, namespace.unwrap_or(&session.namespace), pod)
         .container(container);
-    match Box::pin(boss_ssh::serve(sandbox, stream, |text| terminal::note(&clean(text)))).await {
+    match boss_ssh::serve(sandbox, stream, |text| terminal::note(&clean(text))).await {
         Ok(()) => Ok(Exit::Ok),
         Err(boss_ssh::Error::Sandbox(error)) => Err(Failure::from_sandbox(action, &error)),
         Err(error) => Err(Failure::new(Exit::Failed, action, error)),

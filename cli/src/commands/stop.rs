@@ -69,7 +69,7 @@ pub(super) async fn remove(args: &args::RemovePods, session: &Session) -> Result
     let mut first_failure = None;
     for pod in &args.pods {
         let removed = async { delete_one(&key(pod, session)?, args.force, session).await };
-        match Box::pin(removed).await {
+        match removed.await {
             Ok(true) => terminal::print(&format!("{pod}\n")),
             Ok(false) => terminal::note(&format!("pod {pod} not found")),
             Err(failure) => {
@@ -89,7 +89,7 @@ pub(super) async fn for_each_pod(
 ) -> Result<Exit, Failure> {
     let mut first_failure = None;
     for pod in pods {
-        match Box::pin(act(pod)).await {
+        match act(pod).await {
             Ok(()) => terminal::print(&format!("{pod}\n")),
             Err(failure) => {
                 terminal::note(&failure.to_string());

@@ -109,7 +109,7 @@ async fn verify(
             let observers =
                 target.servers.iter().map(|api| ApiObserver { api, namespace: &scratch.registers });
             let observers: Vec<ApiObserver<'_>> = observers.collect();
-            Box::pin(hook.inject_faults(work.0, work.1, plan.duration, &observers)).await;
+            hook.inject_faults(work.0, work.1, plan.duration, &observers).await;
         }
     };
     let running = Box::pin(run::run(target, &scratch, plan, work, inject_faults));

@@ -28,11 +28,11 @@ const LIST_FAILED: &str = "cannot list the volumes";
 pub(super) async fn run(args: args::Volume, session: &Session) -> Result<Exit, Failure> {
     match args {
         args::Volume::Ls(args) => list(&args, session).await,
-        args::Volume::Snapshot(args) => Box::pin(snapshots::snapshot(&args, session)).await,
-        args::Volume::Clone(args) => Box::pin(snapshots::clone(&args, session)).await,
-        args::Volume::Move(args) => Box::pin(snapshots::move_claim(&args, session)).await,
+        args::Volume::Snapshot(args) => snapshots::snapshot(&args, session).await,
+        args::Volume::Clone(args) => snapshots::clone(&args, session).await,
+        args::Volume::Move(args) => snapshots::move_claim(&args, session).await,
         args::Volume::Restore(args) => match &args.snapshot {
-            Some(name) => Box::pin(snapshots::restore(name, args.claim.as_deref(), session)).await,
+            Some(name) => snapshots::restore(name, args.claim.as_deref(), session).await,
             None => restore(&args, session).await,
         },
         args::Volume::Purge(args) => purge(&args, session).await,

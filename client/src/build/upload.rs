@@ -177,7 +177,7 @@ impl ContextUpload {
         let session = self.client.session();
         let request = session.request(stream::iter([first]).chain(ReceiverStream::new(chunks)));
         let mut contexts = BuildContextsClient::new(session.connection());
-        let response = Box::pin(contexts.upload(request)).await;
+        let response = contexts.upload(request).await;
         Ok(response.map_err(|status| Error::from_status(&status))?.into_inner().digests)
     }
 }

@@ -35,7 +35,7 @@ impl Client {
         let pods = Query::all(Kind::Pod).fields(format!("spec.nodeName={node}"));
         let mut keys = Vec::new();
         for query in [pods].into_iter().chain(DATA_KINDS.map(Query::all)) {
-            let objects = Box::pin(self.list(&query)).await?.objects;
+            let objects = self.list(&query).await?.objects;
             let objects = objects.iter().filter(|object| is_only_on(object, node, stays));
             keys.extend(objects.filter_map(|object| object.key()));
         }
@@ -46,7 +46,7 @@ impl Client {
     /// not move: imported images, retained volumes and orphans. Fails if the agent does not respond.
     pub async fn files_only_on(&self, node: &str, drained: Drained) -> Result<Vec<String>, Error> {
         let request = GetDiskUsageRequest { node_name: node.to_owned(), ..Default::default() };
-        let report = Box::pin(self.disk_usage(request)).await?;
+        let report = self.disk_usage(request).await?;
         if report.unavailable_node_count > 0 {
             return Err(Error::Precondition(Detail::new(format!("node {node} did not respond"))));
         }
@@ -57,7 +57,7 @@ impl Client {
             })
             .collect();
         let others = self.nodes_that_stay(node).await?;
-        for image in Box::pin(self.images(node)).await? {
+        for image in self.images(node).await? {
             let name = image.names.first().unwrap_or(&image.digest);
             let mut copies =
                 others.iter().flat_map(|other| &other.status).flat_map(|status| &status.images);
@@ -72,7 +72,7 @@ impl Client {
 
     async fn nodes_that_stay(&self, leaving: &str) -> Result<Vec<Node>, Error> {
         let leaving = [leaving.to_owned()];
-        let mut nodes = Box::pin(self.api::<Node>("").list()).await?.items;
+        let mut nodes = self.api::<Node>("").list().await?.items;
         nodes.retain(|node| {
             is_ready(node)
                 && !has_name_in(node, &leaving)

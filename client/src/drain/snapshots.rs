@@ -42,14 +42,14 @@ impl Client {
         &self,
         drained: &[String],
     ) -> Result<Vec<RemainingSnapshot>, Error> {
-        let mut snapshots = Box::pin(self.list(&Query::all(Kind::PodSnapshot))).await?.objects;
+        let mut snapshots = self.list(&Query::all(Kind::PodSnapshot)).await?.objects;
         // Servers before release 0.4.0 lack the kind, and an operator may lack the permission.
-        let storage = Box::pin(self.list(&Query::all(Kind::StorageSnapshot))).await;
+        let storage = self.list(&Query::all(Kind::StorageSnapshot)).await;
         snapshots.extend(storage.map(|list| list.objects).unwrap_or_default());
         if snapshots.is_empty() {
             return Ok(Vec::new());
         }
-        let nodes = Box::pin(self.list(&Query::all(Kind::Node))).await?.objects;
+        let nodes = self.list(&Query::all(Kind::Node)).await?.objects;
         let nodes = nodes.iter().filter_map(Node::from_object);
         let ready: Vec<&Node> = nodes.filter(|node| is_ready(node)).collect();
         let snapshots = snapshots.iter().filter_map(Copies::of);

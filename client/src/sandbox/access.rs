@@ -39,6 +39,6 @@ impl Sandbox {
             };
             self.client.patch(&self.key, patch, &options).await.map(drop)
         };
-        Box::pin(self.write_to_pod(write)).await
+        self.write_to_pod(write).await
     }
 }

@@ -167,7 +167,7 @@ impl Sandbox {
         stdin: impl Into<Bytes>,
         limit: usize,
     ) -> Result<Output, Error> {
-        match Box::pin(self.run_to_end(command, stdin.into(), limit)).await {
+        match self.run_to_end(command, stdin.into(), limit).await {
             Err(error) if self.uid.is_none() => Err(self.explain(error).await),
             output => output,
         }
@@ -186,7 +186,7 @@ impl Sandbox {
             input.close().await;
         };
         // A command may exit without reading its input.
-        Box::pin(run_alongside(collect(process, limit), feed)).await
+        run_alongside(collect(process, limit), feed).await
     }
 }
 

@@ -153,7 +153,7 @@ impl CommandStream {
             if self.is_finished {
                 return Ok(CommandEvent::Finished(self.record.clone()));
             }
-            Box::pin(self.receive()).await?;
+            self.receive().await?;
         }
     }
 
@@ -244,7 +244,7 @@ async fn connect(
 ) -> Result<(Box<v1::Command>, Responses), Error> {
     let outage = OutageRetry::new(&handle.sandbox);
     loop {
-        match Box::pin(open(handle, &open_request)).await {
+        match open(handle, &open_request).await {
             Ok(opened) => return Ok(opened),
             Err(cause) => outage.wait_or_fail(cause).await?,
         }
@@ -265,7 +265,7 @@ impl<'a> OutageRetry<'a> {
     /// Waits before the next attempt. Fails if the error is permanent, the deadline has passed, or
     /// the pod reports an infrastructure failure.
     pub(super) async fn wait_or_fail(&self, cause: ApiError) -> Result<(), Error> {
-        let error = Box::pin(self.sandbox.explain(cause.clone().into())).await;
+        let error = self.sandbox.explain(cause.clone().into()).await;
         let is_outage = error.is_transient() && !matches!(cause, ApiError::Overloaded(_));
         if !is_outage || self.sandbox.client.clock().monotonic() >= self.deadline {
             return Err(error);

@@ -70,7 +70,7 @@ impl Sandbox {
         let spec = Some(spec(command, options)?);
         let request =
             v1::StartCommandRequest { target, id: id.clone(), spec, follow, retry_age_ms: 0 };
-        Box::pin(CommandStream::start(self.command(id), request)).await
+        CommandStream::start(self.command(id), request).await
     }
 
     /// Runs a command to completion. Unlike [`Sandbox::run`], this survives the loss of a server or
@@ -84,7 +84,7 @@ impl Sandbox {
         options: CommandOptions,
         limit: usize,
     ) -> Result<CommandOutput, Error> {
-        Box::pin(self.start_command(command, options).await?.output(limit)).await
+        self.start_command(command, options).await?.output(limit).await
     }
 
     /// Returns a handle to the command with this id, without checking that it exists.
@@ -156,7 +156,7 @@ impl CommandHandle {
     /// Follows the output from a byte offset; `u64::MAX` means from now on. Output that is no
     /// longer retained is reported as [`CommandEvent::Skipped`](super::CommandEvent::Skipped).
     pub async fn follow(&self, offset: u64) -> Result<CommandStream, Error> {
-        Box::pin(CommandStream::follow(self.clone(), offset)).await
+        CommandStream::follow(self.clone(), offset).await
     }
 
     /// Attaches with streamed input, from a byte offset of the output. If that output is no longer
@@ -185,7 +185,7 @@ impl CommandHandle {
 
     /// Waits for the command to finish, and returns its record.
     pub async fn wait(&self) -> Result<v1::Command, Error> {
-        Box::pin(self.follow(u64::MAX).await?.wait()).await
+        self.follow(u64::MAX).await?.wait().await
     }
 
     /// Writes to the command's standard input or terminal. Waits while the command has 1 MiB of

@@ -59,7 +59,7 @@ impl Sandbox {
     pub async fn failure(&self) -> Result<Option<Failure>, Error> {
         match (self.pod().await, self.origin()) {
             (Err(not_found @ Error::NotFound(_)), Some(origin)) => {
-                let last = Box::pin(self.last_version(origin)).await;
+                let last = self.last_version(origin).await;
                 last.as_ref().and_then(Failure::of).map(Some).ok_or(not_found)
             }
             (pod, _) => Ok(Failure::of(&pod?)),
@@ -81,7 +81,7 @@ impl Sandbox {
             self.watch_until(&initial, outcome).await?.map_err(Error::Infrastructure)?;
             self.wait_exit_after(&initial).await
         };
-        match Box::pin(result).await {
+        match result.await {
             Err(error) => Err(self.explain(error).await),
             code => code,
         }
@@ -117,7 +117,7 @@ impl Sandbox {
     /// may be unable to read the pod.
     pub(super) async fn explain_if_bound(&self, error: crate::Error) -> Error {
         match self.uid {
-            Some(_) => Box::pin(self.explain(error.into())).await,
+            Some(_) => self.explain(error.into()).await,
             None => error.into(),
         }
     }

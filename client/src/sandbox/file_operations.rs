@@ -274,9 +274,9 @@ impl Files {
         let send = |connection, request| async move {
             FilesClient::new(connection).operate(request).await
         };
-        match Box::pin(self.sandbox.client.open_bidi_on(usage, first, send)).await.map(Box::new) {
+        match self.sandbox.client.open_bidi_on(usage, first, send).await.map(Box::new) {
             Ok(stream) => Ok(FileCall { stream, has_ended: false }),
-            Err(error) => Err(Box::pin(self.sandbox.explain(error.into())).await),
+            Err(error) => Err(self.sandbox.explain(error.into()).await),
         }
     }
 }

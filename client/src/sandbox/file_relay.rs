@@ -30,7 +30,7 @@ impl Sandbox {
         socket: impl AsyncRead + AsyncWrite,
     ) {
         let (reader, mut writer) = tokio::io::split(socket);
-        if let Err(error) = Box::pin(self.relay(start, reader, &mut writer)).await {
+        if let Err(error) = self.relay(start, reader, &mut writer).await {
             let reason = Some(&*error.detail().reason)
                 .filter(|reason| !reason.is_empty())
                 .unwrap_or(SANDBOX_ERROR);

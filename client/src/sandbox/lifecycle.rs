@@ -250,7 +250,7 @@ impl Sandbox {
             };
             self.client.delete(&self.key, &options).await
         };
-        match Box::pin(self.write_to_pod(delete)).await {
+        match self.write_to_pod(delete).await {
             Ok(deleted) if deleted.gone => Ok(None),
             Ok(deleted) => into_pod(deleted.object).map(Some),
             Err(Error::NotFound(_)) => Ok(None),
@@ -279,7 +279,7 @@ impl Sandbox {
             write: WriteOptions { dry_run: false, field_manager: self.field_manager.clone() },
             ..PatchOptions::default()
         };
-        Box::pin(self.client.patch(&self.key, patch, &options)).await
+        self.client.patch(&self.key, patch, &options).await
     }
 }
 

@@ -56,7 +56,7 @@ impl Sandbox {
             let was_paused = boss_proto::hibernation::is_paused(&pod);
             let pod = Box::pin(self.resume_in_turn(pod)).await?;
             if Availability::of(&pod) != Availability::Available {
-                return Box::pin(self.wake()).await.map(|_| true);
+                return self.wake().await.map(|_| true);
             }
             let is_requested = pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Suspended));
             let patch = match (is_requested, is_suspended(&pod)) {

@@ -177,7 +177,7 @@ async fn write_many(
     let stream = client.write_stream(tasks, options);
     let mut pending = Vec::with_capacity(writes.len());
     for write in writes {
-        pending.push(Box::pin(stream.send(write)).await);
+        pending.push(stream.send(write).await);
     }
     let mut results = Vec::with_capacity(pending.len());
     for sent in pending {

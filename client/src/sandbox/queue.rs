@@ -51,7 +51,7 @@ impl QueueLease {
             duration: LEASE_DURATION,
         };
         let tasks = Tasks::new();
-        let held = Box::pin(client.hold(&options, &tasks)).await?;
+        let held = client.hold(&options, &tasks).await?;
         Ok(Self { held, _renewals: tasks })
     }
 
@@ -90,14 +90,14 @@ impl Sandbox {
             Some(origin) => origin.clone(),
             None => self.pod().await?,
         };
-        Box::pin(self.wait_in_queue(&mut None, pod)).await
+        self.wait_in_queue(&mut None, pod).await
     }
 
     /// Withdraws a request to resume the pod. To withdraw a new pod, delete it.
     pub async fn cancel_resume(&self) -> Result<(), Error> {
         let pod = self.pod().await?;
         if queue::request(&pod).is_some() {
-            Box::pin(self.patch(&pod, &json!({ "spec": { "queue": null } }))).await?;
+            self.patch(&pod, &json!({ "spec": { "queue": null } })).await?;
         }
         Ok(())
     }
@@ -114,10 +114,10 @@ impl Sandbox {
             "leaseName": request.lease_name,
             "createdAt": null,
         } } });
-        match Box::pin(self.patch(&pod, &patch)).await {
+        match self.patch(&pod, &patch).await {
             // Older servers do not know the field.
             Err(Error::Api(crate::Error::Invalid { .. })) => Ok(pod),
-            queued => Box::pin(self.wait_in_queue(&mut None, queued?)).await,
+            queued => self.wait_in_queue(&mut None, queued?).await,
         }
     }
 

@@ -107,7 +107,7 @@ impl Sandbox {
         match with_timeout(timeout.unwrap_or(SNAPSHOT_TIMEOUT), Box::pin(capture), timeout_message)
             .await
         {
-            Err(error) => Err(Box::pin(self.explain_snapshot_error(error)).await),
+            Err(error) => Err(self.explain_snapshot_error(error).await),
             snapshot => snapshot,
         }
     }

@@ -42,7 +42,7 @@ impl Sandbox {
     /// Lists the processes of a running container, ordered by PID. Needs the permission of exec.
     pub async fn top(&self) -> Result<Vec<ProcessInfo>, Error> {
         let files = self.files();
-        let mut entries = Box::pin(files.list("/proc", 1)).await?;
+        let mut entries = files.list("/proc", 1).await?;
         entries.retain(|entry| {
             entry.path.strip_prefix("/proc/").is_some_and(|name| name.parse::<u32>().is_ok())
         });
@@ -63,9 +63,9 @@ impl Sandbox {
 
 /// Returns `None` for a kernel thread, and for a process that has exited meanwhile.
 async fn read_process(files: &Files, entry: &v1::FileInfo) -> Result<Option<ProcessInfo>, Error> {
-    let stat = Box::pin(read(files, &entry.path, "stat")).await?;
+    let stat = read(files, &entry.path, "stat").await?;
     let Some(mut process) = parse_stat(&stat, entry.uid) else { return Ok(None) };
-    let command = Box::pin(read(files, &entry.path, "cmdline")).await?;
+    let command = read(files, &entry.path, "cmdline").await?;
     if !command.is_empty() {
         process.command = command.trim_end_matches('\0').replace('\0', " ");
     }
@@ -76,11 +76,11 @@ async fn read_process(files: &Files, entry: &v1::FileInfo) -> Result<Option<Proc
 async fn read(files: &Files, dir: &str, name: &str) -> Result<String, Error> {
     let path = format!("{dir}/{name}");
     let reading = async { files.open(&path, 0, Some(FILE_BYTES_MAX)).await?.next().await };
-    let error = match Box::pin(reading).await {
+    let error = match reading.await {
         Ok(bytes) => return Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()),
         Err(error) => error,
     };
-    match Box::pin(files.stat(dir)).await {
+    match files.stat(dir).await {
         Err(Error::FileNotFound(_)) => Ok(String::new()),
         _ => Err(error),
     }

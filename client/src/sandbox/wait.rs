@@ -116,7 +116,7 @@ impl Sandbox {
         let restarts = stage::container(known, name).map_or(0, |status| status.restart_count);
         match self.watch_until(known, |pod| stage::exit_code(pod, name, restarts)).await? {
             Ok(code) => Ok(code),
-            Err(reason) => Box::pin(self.fetch_exit_code()).await.ok_or(Error::NoExitCode(reason)),
+            Err(reason) => self.fetch_exit_code().await.ok_or(Error::NoExitCode(reason)),
         }
     }
 
@@ -128,7 +128,7 @@ impl Sandbox {
     ) -> Result<v1::Pod, Error> {
         let mut last_reported = String::new();
         let watch = &mut None;
-        let initial = Box::pin(self.wait_in_queue(watch, initial.clone())).await.map(Box::new)?;
+        let initial = self.wait_in_queue(watch, initial.clone()).await.map(Box::new)?;
         let reached = self.continue_watch(watch, &initial, |pod| match stage_of(pod) {
             Stage::Reached => Some(Ok(pod.clone())),
             Stage::Unreachable(error) => Some(Err(error)),
@@ -140,11 +140,11 @@ impl Sandbox {
                 None
             }
         });
-        match Box::pin(reached).await? {
+        match reached.await? {
             Ok(pod) => Ok(pod),
             Err(error @ NotStarted { reason: NotStartedReason::Failed, exit_code: None, .. }) => {
                 Err(Error::NotStarted(NotStarted {
-                    exit_code: Box::pin(self.fetch_exit_code()).await,
+                    exit_code: self.fetch_exit_code().await,
                     ..error
                 }))
             }

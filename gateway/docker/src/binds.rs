@@ -187,7 +187,7 @@ fn request(
         let (sender, mut requests) = mpsc::unbounded_channel();
         let (owner, container) = (Arc::clone(engine), container.clone());
         engine.spawn("docker bind mounts", async move {
-            Box::pin(task::run(&owner, &container, binds, &mut requests)).await;
+            task::run(&owner, &container, binds, &mut requests).await;
             // The next task starts as soon as the channel is closed.
             drop(lock);
             drop(requests);

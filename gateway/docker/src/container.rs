@@ -146,7 +146,7 @@ impl Container {
     /// Lists the containers whose pods match a label selector.
     pub(crate) async fn select(engine: &Engine, selector: &str) -> Result<Vec<Self>> {
         let pods = engine.client.api::<v1::Pod>(&engine.namespace);
-        let list = Box::pin(pods.list_by(&pods.query().labels(selector))).await?;
+        let list = pods.list_by(&pods.query().labels(selector)).await?;
         Ok(list.items.into_iter().filter_map(Self::of).collect())
     }
 

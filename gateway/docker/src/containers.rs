@@ -103,7 +103,7 @@ impl Container {
             Some(Err(Error::conflict(&pod.status.as_ref()?.message)))
         };
         let sandbox = self.sandbox(engine);
-        Box::pin(sandbox.watch_until(&self.pod, check)).await??;
+        sandbox.watch_until(&self.pod, check).await??;
         Ok(sandbox)
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn require(
             "{option} needs a node on this machine, but {reason}: {alternatives}"
         ))
     };
-    let mut nodes = match Box::pin(engine.client.api::<v1::Node>("").list()).await {
+    let mut nodes = match engine.client.api::<v1::Node>("").list().await {
         Err(ApiError::Forbidden(_)) => return Err(refusal("you may not list nodes")),
         list => list?.items,
     };

@@ -45,7 +45,7 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
         add_to_pod(container.pod.spec.get_or_insert_default(), path, mount)?;
     }
     let mut binds = Vec::new();
-    if !bound.is_empty() && !Box::pin(add_host_paths(engine, &mut container.pod, &bound)).await? {
+    if !bound.is_empty() && !add_host_paths(engine, &mut container.pod, &bound).await? {
         // The other container's record could name any path on this machine.
         if inherits_binds {
             let next_step = "give this container the bind mounts themselves";

@@ -115,7 +115,7 @@ pub(crate) async fn publish(engine: &Engine, container: &Container) -> Result<()
     let mut options = PatchOptions::default();
     options.write.field_manager = FIELD_MANAGER.to_owned();
     let key = engine.client.api::<v1::Pod>(&engine.namespace).key(container.pod_name());
-    let patched = Box::pin(engine.client.patch(&key, &patch, &options)).await;
+    let patched = engine.client.patch(&key, &patch, &options).await;
     patched.inspect_err(|_| release(engine, container))?;
     Ok(())
 }

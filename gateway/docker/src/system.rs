@@ -61,7 +61,7 @@ async fn info(State(engine): State<Engine>) -> Result<Response> {
     let count = |status| all.iter().filter(|container| container.status() == status).count();
     let (cpus, memory) = largest_node(&engine).await?;
     // Clients use this route as a health check, so an unreachable node must not fail it.
-    let images = Box::pin(images::all(&engine)).await.unwrap_or_default();
+    let images = images::all(&engine).await.unwrap_or_default();
     Ok(response::ok(&json!({
         "ID": format!("boss:{}", engine.namespace),
         "Name": engine.namespace,
@@ -97,7 +97,7 @@ async fn info(State(engine): State<Engine>) -> Result<Response> {
 async fn architecture(engine: &Engine) -> &'static str {
     static FOUND: OnceCell<&str> = OnceCell::const_new();
     let find = || async move {
-        let nodes = Box::pin(engine.client.api::<v1::Node>("").list()).await.map_err(drop)?.items;
+        let nodes = engine.client.api::<v1::Node>("").list().await.map_err(drop)?.items;
         let infos: Vec<_> = nodes.into_iter().filter_map(|node| node.status?.node_info).collect();
         let mut names = ["x86_64", "aarch64"].into_iter();
         names.find(|name| infos.iter().any(|info| info.architecture == *name)).ok_or(())
@@ -111,7 +111,7 @@ async fn architecture(engine: &Engine) -> &'static str {
 
 /// Returns the kernel release of a node. A caller who may not list nodes gets that of this machine.
 async fn kernel_version(engine: &Engine) -> String {
-    let nodes = Box::pin(engine.client.api::<v1::Node>("").list()).await;
+    let nodes = engine.client.api::<v1::Node>("").list().await;
     let mut nodes = nodes.into_iter().flat_map(|list| list.items);
     let reported = nodes.find_map(|node| Some(node.status?.node_info?.kernel));
     reported.unwrap_or_else(|| rustix::system::uname().release().to_string_lossy().into_owned())
@@ -119,7 +119,7 @@ async fn kernel_version(engine: &Engine) -> String {
 
 /// Returns the CPUs and bytes of memory of the largest node that can run a container.
 pub(crate) async fn largest_node(engine: &Engine) -> Result<(u64, u64)> {
-    let classes = Box::pin(engine.client.sandbox_classes()).await?.items;
+    let classes = engine.client.sandbox_classes().await?.items;
     let providers = classes.iter().filter(|item| item.class == engine.class.as_str());
     let sizes = providers.flat_map(|item| &item.largest_nodes).map(|node| {
         let cpus = node.cpu.parse::<MilliCpu>().map_or(0, |millis| millis.0.div_ceil(1_000));
@@ -129,8 +129,8 @@ pub(crate) async fn largest_node(engine: &Engine) -> Result<(u64, u64)> {
 }
 
 async fn disk_usage(State(engine): State<Engine>) -> Result<Response> {
-    let images = Box::pin(images::all(&engine)).await?;
-    let volumes = Box::pin(volumes::all(&engine)).await?;
+    let images = images::all(&engine).await?;
+    let volumes = volumes::all(&engine).await?;
     let all = Container::list(&engine).await?;
     let summaries: Value = all.iter().map(|one| containers::summary(&engine, one)).collect();
     Ok(response::ok(&json!({

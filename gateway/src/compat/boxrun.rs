@@ -33,41 +33,41 @@ pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
 
 async fn route(api: &Api, request: Request<Body>) -> Reply {
     let (parts, body) = request.into_parts();
-    let boxes = Boxes { api, caller: Box::pin(api.authenticate(&parts)).await? };
+    let boxes = Boxes { api, caller: api.authenticate(&parts).await? };
     let decode = |segment: &str| percent_decode_str(segment).decode_utf8_lossy().into_owned();
     let segments: Vec<String> = parts.uri.path().split('/').skip(2).map(decode).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let query = query(&parts);
     let value = match (parts.method.as_str(), &segments[..]) {
-        ("GET", ["info"]) => Box::pin(boxes.info()).await,
+        ("GET", ["info"]) => boxes.info().await,
         ("POST", ["run"]) => Box::pin(boxes.run(body::json(body).await?)).await,
         ("POST", ["gc"]) => Box::pin(boxes.garbage_collect(body::json(body).await?)).await,
         ("POST", ["boxes"]) => {
-            return created(Box::pin(boxes.create(body::json(body).await?)).await?);
+            return created(boxes.create(body::json(body).await?).await?);
         }
-        ("GET", ["boxes"]) => Box::pin(boxes.list(query.get("status").map(String::as_str))).await,
+        ("GET", ["boxes"]) => boxes.list(query.get("status").map(String::as_str)).await,
         ("GET", ["boxes", name]) => {
-            Box::pin(boxes.find(strip_verb(name))).await.map(|found| pod::view(&found))
+            boxes.find(strip_verb(name)).await.map(|found| pod::view(&found))
         }
         ("DELETE", ["boxes", name]) => {
             let is_forced = query.get("force").is_some_and(|force| force == "true");
-            Box::pin(boxes.remove(strip_verb(name), is_forced)).await
+            boxes.remove(strip_verb(name), is_forced).await
         }
         ("POST", ["boxes", name]) => match name.rsplit_once(':') {
-            Some((name, "stop")) => Box::pin(boxes.stop(name)).await,
-            Some((name, "start")) => Box::pin(boxes.start(name)).await,
+            Some((name, "stop")) => boxes.stop(name).await,
+            Some((name, "start")) => boxes.start(name).await,
             _ => Err(Problem::malformed("the path must end in :stop or :start")),
         },
         ("GET", ["boxes", name, "attach"]) => {
-            let found = Box::pin(boxes.find_running(name)).await;
+            let found = boxes.find_running(name).await;
             return attach::accept(api, &parts, &query, found.map(|pod| boxes.sandbox(pod)));
         }
         ("POST", ["boxes", name, "files", "upload"]) => {
-            let found = Box::pin(boxes.find_running(name)).await.map(|pod| boxes.sandbox(pod));
-            Box::pin(files::upload(found, &parts, body, &random_digits(api))).await
+            let found = boxes.find_running(name).await.map(|pod| boxes.sandbox(pod));
+            files::upload(found, &parts, body, &random_digits(api)).await
         }
         (_, ["boxes", name, rest @ ..]) => {
-            return Box::pin(route_in_box(&boxes, name, rest, &parts, body)).await;
+            return route_in_box(&boxes, name, rest, &parts, body).await;
         }
         _ => Err(no_route()),
     };
@@ -84,24 +84,24 @@ async fn route_in_box(
 ) -> Reply {
     let method = parts.method.as_str();
     let pod = match (method, rest) {
-        ("POST", ["exec"] | ["files", _]) => Box::pin(boxes.find_running(name)).await?,
-        _ => Box::pin(boxes.find(name)).await?,
+        ("POST", ["exec"] | ["files", _]) => boxes.find_running(name).await?,
+        _ => boxes.find(name).await?,
     };
     let execs = Execs { box_id: pod::id(&pod), sandbox: boxes.sandbox(pod) };
     let digits = random_digits(boxes.api);
     let value = match (method, rest) {
         ("POST", ["exec"]) => {
-            return created(Box::pin(execs.start(body::json(body).await?, &digits)).await?);
+            return created(execs.start(body::json(body).await?, &digits).await?);
         }
-        ("GET", ["execs"]) => Box::pin(execs.list()).await,
-        ("GET", ["exec", id]) => Box::pin(execs.get(strip_verb(id))).await,
-        ("GET", ["exec", id, "events"]) => return Box::pin(events::follow(execs, id)).await,
+        ("GET", ["execs"]) => execs.list().await,
+        ("GET", ["exec", id]) => execs.get(strip_verb(id)).await,
+        ("GET", ["exec", id, "events"]) => return events::follow(execs, id).await,
         ("POST", ["exec", id]) => match id.strip_suffix(":cancel") {
-            Some(id) => Box::pin(execs.cancel(id)).await,
+            Some(id) => execs.cancel(id).await,
             None => Err(Problem::malformed("the path must end in :cancel")),
         },
         ("POST", ["files", "download"]) => {
-            return Box::pin(files::download(&execs.sandbox, body::json(body).await?)).await;
+            return files::download(&execs.sandbox, body::json(body).await?).await;
         }
         _ => Err(no_route()),
     };

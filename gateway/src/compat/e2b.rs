@@ -105,7 +105,7 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
     let path = segments.strip_prefix(&["v2"]).unwrap_or(&segments);
     match (call.parts.method.as_str(), path) {
         ("POST", ["sandboxes"]) => create::create(call, body).boxed().await,
-        ("GET", ["sandboxes"]) => Box::pin(sandboxes::list(call)).await,
+        ("GET", ["sandboxes"]) => sandboxes::list(call).await,
         ("GET", ["sandboxes", id]) => sandboxes::get(call, id).boxed().await,
         ("DELETE", ["sandboxes", id]) => Box::pin(sandboxes::kill(call, id)).await,
         ("POST", ["sandboxes", id, "connect" | "resume"]) => {
@@ -116,8 +116,8 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
         }
         ("POST", ["sandboxes", id, "pause"]) => Box::pin(sandboxes::pause(call, id, body)).await,
         ("POST", ["sandboxes", id, "fork"]) => sandboxes::fork(call, id, body).boxed().await,
-        ("GET", ["sandboxes", id, "metrics"]) => Box::pin(metrics::get(call, id)).await,
-        ("GET", ["sandboxes", id, "logs"]) => Box::pin(logs::get(call, id)).await,
+        ("GET", ["sandboxes", id, "metrics"]) => metrics::get(call, id).await,
+        ("GET", ["sandboxes", id, "logs"]) => logs::get(call, id).await,
         ("POST", ["sandboxes", id, "snapshots"]) => {
             Box::pin(templates::snapshot(call, id, body)).await
         }
@@ -138,17 +138,15 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
         ("GET", ["volumes"]) => volumes::list(call).boxed().await,
         ("GET", ["volumes", id]) => volumes::get(call, id).boxed().await,
         ("DELETE", ["volumes", id]) => volumes::delete(call, id).boxed().await,
-        ("GET", ["snapshots"]) => Box::pin(templates::list_snapshots(call)).await,
-        ("GET", ["templates", "aliases", name]) => Box::pin(templates::alias(call, name)).await,
-        ("GET", ["templates"]) => Box::pin(templates::tags::list_all(call)).await,
-        ("GET", ["templates", name, "tags"]) => Box::pin(templates::tags::list(call, name)).await,
-        ("POST", ["templates", "tags"]) => Box::pin(templates::tags::assign(call, body)).await,
-        ("DELETE", ["templates", "tags"]) => Box::pin(templates::tags::remove(call, body)).await,
-        ("DELETE", ["templates", name]) => Box::pin(templates::delete(call, name)).await,
+        ("GET", ["snapshots"]) => templates::list_snapshots(call).await,
+        ("GET", ["templates", "aliases", name]) => templates::alias(call, name).await,
+        ("GET", ["templates"]) => templates::tags::list_all(call).await,
+        ("GET", ["templates", name, "tags"]) => templates::tags::list(call, name).await,
+        ("POST", ["templates", "tags"]) => templates::tags::assign(call, body).await,
+        ("DELETE", ["templates", "tags"]) => templates::tags::remove(call, body).await,
+        ("DELETE", ["templates", name]) => templates::delete(call, name).await,
         ("POST", ["v3", "templates"]) => Box::pin(build::request(call, body)).await,
-        ("GET", ["templates", id, "files", hash]) => {
-            Box::pin(build::upload_link(call, id, hash)).await
-        }
+        ("GET", ["templates", id, "files", hash]) => build::upload_link(call, id, hash).await,
         ("POST", ["templates", id, "builds", build]) => {
             Box::pin(build::start(call, id, build, body)).await
         }
@@ -207,20 +205,18 @@ async fn dispatch_sandbox(api: Api, request: Request<Body>) -> Response<Body> {
         path.trim_start_matches('/').split_once('/').unwrap_or((path.trim_start_matches('/'), ""));
     let error_format = connect::ErrorFormat::from_request(&parts);
     let reply = async {
-        let context = Box::pin(SandboxRequest::authenticate(api, parts)).await?;
+        let context = SandboxRequest::authenticate(api, parts).await?;
         if matches!((first, rest), ("process.Process", "Start") | ("execute", _)) {
             context.api.0.config.reverse.ready(&context.sandbox.key().name).await;
         }
         match (context.parts.method.as_str(), first) {
-            ("POST", "process.Process") => Box::pin(process::call(&context, rest, body)).await,
-            ("POST", "filesystem.Filesystem") => {
-                Box::pin(filesystem::call(&context, rest, body)).await
-            }
-            ("GET", "health") => Box::pin(transfer::health(&context)).await,
-            ("GET" | "HEAD", "files") => Box::pin(download::get(&context)).await,
-            ("POST", "files") => Box::pin(transfer::upload(&context, body)).await,
-            ("PUT", "uploads") => Box::pin(build::upload(&context, rest, body)).await,
-            (_, "execute" | "contexts") => Box::pin(interpreter::call(&context, body)).await,
+            ("POST", "process.Process") => process::call(&context, rest, body).await,
+            ("POST", "filesystem.Filesystem") => filesystem::call(&context, rest, body).await,
+            ("GET", "health") => transfer::health(&context).await,
+            ("GET" | "HEAD", "files") => download::get(&context).await,
+            ("POST", "files") => transfer::upload(&context, body).await,
+            ("PUT", "uploads") => build::upload(&context, rest, body).await,
+            (_, "execute" | "contexts") => interpreter::call(&context, body).await,
             _ => Err(unsupported(&context.parts)),
         }
     };

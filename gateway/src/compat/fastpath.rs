@@ -40,7 +40,7 @@ pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
 
 async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcError> {
     let (parts, body) = request.into_parts();
-    let caller = Box::pin(api.authenticate(&parts)).await?;
+    let caller = api.authenticate(&parts).await?;
     Ok(match parts.uri.path().rsplit('/').next().unwrap_or_default() {
         "CreateSandbox" => {
             let request: CreateRequest = wire::read(body).await?;
@@ -50,20 +50,19 @@ async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcE
         "GetSandbox" => {
             let NamedRequest { sandbox_name, namespace } = wire::read(body).await?;
             let sandboxes = Sandboxes::new(caller, &namespace);
-            wire::reply(&pod::info(&Box::pin(sandboxes.find(&sandbox_name)).await?))
+            wire::reply(&pod::info(&sandboxes.find(&sandbox_name).await?))
         }
         "DeleteSandbox" => {
             let NamedRequest { sandbox_name, namespace } = wire::read(body).await?;
             let sandboxes = Sandboxes::new(caller, &namespace);
-            let sandbox =
-                Sandbox::of(&sandboxes.client, Box::pin(sandboxes.find(&sandbox_name)).await?);
+            let sandbox = Sandbox::of(&sandboxes.client, sandboxes.find(&sandbox_name).await?);
             sandbox.delete(None).await?;
             wire::reply(&DeleteResponse { success: true })
         }
         "ListSandboxes" => {
             let ListRequest { namespace } = wire::read(body).await?;
             let sandboxes = Sandboxes::new(caller, &namespace);
-            let all = Box::pin(sandboxes.list("")).await?;
+            let all = sandboxes.list("").await?;
             wire::reply(&ListResponse { items: all.iter().map(pod::info).collect() })
         }
         "UpdateSandbox" => {
@@ -158,14 +157,14 @@ impl Sandboxes {
         }
         // An unknown pool, or one that the caller may not read, only makes the start slower.
         if !pool.is_ok_and(|pool| description.matches(&pod, &pool)) {
-            let new = Box::pin(pods::create(api, &self.client, pod)).await?;
-            return Box::pin(self.keep_if_unique(name, new)).await?.ok_or_else(already_exists);
+            let new = pods::create(api, &self.client, pod).await?;
+            return self.keep_if_unique(name, new).await?.ok_or_else(already_exists);
         }
         let options = pod::claim_options(pod);
         let claimed =
             Sandbox::claim(&self.client, &self.namespace, &description.pool, &options).await?;
         let new = PodGuard::new(claimed.sandbox, api.tasks());
-        Box::pin(self.keep_if_unique(name, new)).await?.ok_or_else(already_exists)
+        self.keep_if_unique(name, new).await?.ok_or_else(already_exists)
     }
 
     /// Waits until the pod runs, and keeps it unless another sandbox has the same name. The
@@ -187,9 +186,9 @@ impl Sandboxes {
     }
 
     async fn update(&self, request: UpdateRequest) -> Result<SandboxInfo, GrpcError> {
-        let pod = Box::pin(self.find(&request.sandbox_name)).await?;
+        let pod = self.find(&request.sandbox_name).await?;
         let patch = pod::patch(&pod, request.update, &request.labels)?;
-        Ok(pod::info(&Box::pin(self.patch(pod, &patch)).await?))
+        Ok(pod::info(&self.patch(pod, &patch).await?))
     }
 
     async fn patch(&self, pod: v1::Pod, patch: &Value) -> Result<v1::Pod, GrpcError> {
@@ -205,9 +204,9 @@ impl Sandboxes {
     /// Finds a sandbox by its name or its id.
     async fn find(&self, name: &str) -> Result<v1::Pod, GrpcError> {
         let has_id = |pod: &v1::Pod| lifetime::sandbox_uid(pod) == name;
-        let found = match Box::pin(self.find_by_name(name)).await?.pop() {
+        let found = match self.find_by_name(name).await?.pop() {
             Some(pod) => Some(pod),
-            None => Box::pin(self.list("")).await?.into_iter().find(has_id),
+            None => self.list("").await?.into_iter().find(has_id),
         };
         found.ok_or_else(|| {
             GrpcError::new(

@@ -110,14 +110,14 @@ pub(super) async fn launch(
     client: &Client,
     pod: v1::Pod,
 ) -> Result<(Sandbox, v1::Pod), Error> {
-    let guard = Box::pin(create(api, client, pod)).await?;
-    let pod = Box::pin(guard.wait_started()).await?;
+    let guard = create(api, client, pod).await?;
+    let pod = guard.wait_started().await?;
     Ok((guard.keep(), pod))
 }
 
 /// Creates the pod without waiting for it.
 pub(super) async fn create(api: &Api, client: &Client, pod: v1::Pod) -> Result<PodGuard, Error> {
-    Box::pin(check_limits(client, api.settings().class, limits(&pod))).await?;
+    check_limits(client, api.settings().class, limits(&pod)).await?;
     // Use a task, so that the pod is also deleted if the client disconnects while it is being
     // created.
     let (created, received) = tokio::sync::oneshot::channel();

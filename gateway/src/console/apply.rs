@@ -27,7 +27,7 @@ struct Apply {
 /// rejects does not stop the others.
 pub(super) async fn apply(client: &Client, mut params: Params) -> MethodResult {
     let Apply { text, dry_run, force } = params.take_args()?;
-    let (objects, warnings) = Box::pin(read(client, &text, &params.namespace)).await?;
+    let (objects, warnings) = read(client, &text, &params.namespace).await?;
     let options = WriteOptions { dry_run, field_manager: FIELD_MANAGER.to_owned() };
     let mut results = Vec::new();
     let mut namespaces = BTreeSet::new();
@@ -36,7 +36,7 @@ pub(super) async fn apply(client: &Client, mut params: Params) -> MethodResult {
     for (key, manifest) in objects {
         let applied = match fatal.clone() {
             Some(error) => Err(error),
-            None => Box::pin(apply_one(client, &key, &manifest, force, &options)).await,
+            None => apply_one(client, &key, &manifest, force, &options).await,
         };
         let applied = applied.or_else(|error| {
             let is_new = manifests::is_in_new_namespace(&error, &key, &namespaces);

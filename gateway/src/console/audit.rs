@@ -18,10 +18,10 @@ pub(super) async fn records(client: &Client, params: Params) -> MethodResult {
     let key = params.key()?;
     // Records of commands and file operations name the object as `pods/web in namespace default`;
     // records of writes use `pods/default/web`.
-    let mut records = Box::pin(records_about(client, key.to_string())).await?;
+    let mut records = records_about(client, key.to_string()).await?;
     if !key.namespace.is_empty() {
         let path = format!("{}/{}/{}", key.kind.plural(), key.namespace, key.name);
-        records.extend(Box::pin(records_about(client, path)).await?);
+        records.extend(records_about(client, path).await?);
     }
     records.sort_by_key(|record| record["time"].as_u64());
     let latest = records.split_off(records.len().saturating_sub(RECORDS_MAX));

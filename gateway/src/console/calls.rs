@@ -116,18 +116,18 @@ async fn call_pod_method(sandbox: Sandbox, method: &str, mut params: Params) -> 
             return Ok(json!({ "names": names }));
         }
         "egress" => {
-            let entries = Box::pin(sandbox.egress_log()).await?;
+            let entries = sandbox.egress_log().await?;
             return Ok(json!({ "entries": entries }));
         }
-        "link" => return Box::pin(link(&sandbox, params.take_args()?)).await,
+        "link" => return link(&sandbox, params.take_args()?).await,
         "commands" => {
             let mut commands = sandbox.processes().await?;
             // The main process has the Logs tab.
             commands.retain(|record| record.id != boss_proto::commands::MAIN_PROCESS_ID);
             return Ok(json!({ "commands": commands }));
         }
-        "command.start" => return Box::pin(start_command(&sandbox, params.take_args()?)).await,
-        "command.control" => Box::pin(control(&sandbox, params.take_args()?)).await?,
+        "command.start" => return start_command(&sandbox, params.take_args()?).await,
+        "command.control" => control(&sandbox, params.take_args()?).await?,
         "files" => {
             let File { path, .. } = params.take_args()?;
             let entries = files.list(&path, 1).await?;

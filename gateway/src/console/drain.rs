@@ -29,14 +29,14 @@ pub(super) async fn drain(client: &Client, mut params: Params) -> MethodResult {
     let node = Key::cluster(Kind::Node, params.name.as_str());
     // A blank name would select the pods that have no node.
     client.get(&node).await?;
-    let (mut evictable, mut blocked) = Box::pin(plan(client, &node, options)).await?;
+    let (mut evictable, mut blocked) = plan(client, &node, options).await?;
     if blocked.is_empty() && !dry_run {
         let write = WriteOptions { dry_run: false, field_manager: "bossctl-cordon".to_owned() };
         let patch_options = PatchOptions { write, ..PatchOptions::default() };
         let patch = json!({ "spec": { "unschedulable": true } });
         client.patch(&node, &patch, &patch_options).await?;
         // Pods may have been scheduled before the cordon.
-        (evictable, blocked) = Box::pin(plan(client, &node, options)).await?;
+        (evictable, blocked) = plan(client, &node, options).await?;
     }
     let nodes = [node.name];
     let mut warnings = client.claim_warnings(&nodes, &evictable).await;

@@ -62,7 +62,7 @@ pub(super) async fn save(client: &Client, mut params: Params) -> MethodResult {
     let options = WriteOptions { dry_run: edit.dry_run, field_manager: "bossctl-edit".to_owned() };
     let mut attempts = 1;
     loop {
-        let live = Box::pin(client.get(&key)).await?;
+        let live = client.get(&key).await?;
         let planning = {
             let key = key.clone();
             let edit = edit.clone();
@@ -72,7 +72,7 @@ pub(super) async fn save(client: &Client, mut params: Params) -> MethodResult {
             Plan::Replace { live, edited } => (live, edited),
             Plan::Conflict(conflict) => return Ok(json!({ "conflict": conflict })),
         };
-        match Box::pin(client.update_with(edited.clone(), &options)).await {
+        match client.update_with(edited.clone(), &options).await {
             Err(Error::Conflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
             Err(error) => return Err(error.into()),
             Ok(written) => {

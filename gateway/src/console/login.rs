@@ -117,19 +117,19 @@ pub(super) async fn serve(
             let (http, client, _permit) = provider.acquire().await?;
             let verifier = Verifier::random()?;
             let redirect_uri = redirect_uri(&request);
-            let url = Box::pin(verifier.authorization_url(http, &client, &redirect_uri)).await;
+            let url = verifier.authorization_url(http, &client, &redirect_uri).await;
             let url = url.map_err(provider_error)?;
             Ok(reply(StatusCode::OK, &json!({ "url": url, "verifier": verifier.0 })))
         }
         (_, Access::Login(Some(provider))) => {
-            let token = Box::pin(redeem(console, provider, &request, params.take_args()?)).await?;
+            let token = redeem(console, provider, &request, params.take_args()?).await?;
             start_session(console, &mut request, Session { token, owns_token: true }).await
         }
     }
 }
 
 async fn describe(console: &Console, request: &mut Parts) -> Result<Value, Problem> {
-    let user = match Box::pin(console.authenticate(request, false)).await {
+    let user = match console.authenticate(request, false).await {
         Ok((client, _)) => client.who_am_i().await.map_err(Problem::from),
         Err(problem) => Err(problem),
     };
@@ -179,7 +179,7 @@ async fn redeem(
     }
     let (http, client, _permit) = provider.acquire().await?;
     let redirect_uri = redirect_uri(request);
-    let redeemed = Box::pin(verifier.redeem(http, &client, &redirect_uri, &code)).await;
+    let redeemed = verifier.redeem(http, &client, &redirect_uri, &code).await;
     let login::LoginResult { id_token, nonce } = redeemed.map_err(provider_error)?;
     let exchange = v1::ExchangeTokenRequest { id_token, nonce, lifetime_seconds: 0 };
     Ok(client_of(console, request).exchange_token(exchange).await?.token)

@@ -120,10 +120,10 @@ async fn run(
         (Err(problem), _) | (_, Err(problem)) => Err(problem),
         (Ok(client), Ok(params)) => match method.as_str() {
             "ping" => Ok(()),
-            "watch" => Box::pin(watch::watch(&client, params, &sink)).await,
-            "logs" => Box::pin(logs(&client, params, &sink)).await,
-            "command" => Box::pin(command(&client, params, &sink)).await,
-            "build" => Box::pin(images::follow_build(&client, params, &sink)).await,
+            "watch" => watch::watch(&client, params, &sink).await,
+            "logs" => logs(&client, params, &sink).await,
+            "command" => command(&client, params, &sink).await,
+            "build" => images::follow_build(&client, params, &sink).await,
             _ => Err(calls::unknown_method(&method)),
         },
     };

@@ -37,7 +37,7 @@ pub(super) async fn create(client: &Client, mut params: Params) -> MethodResult 
             name,
             ..Default::default()
         }),
-        Holder::Node => return Box::pin(create_for_node(client, name, lifetime_seconds)).await,
+        Holder::Node => return create_for_node(client, name, lifetime_seconds).await,
     };
     let request =
         v1::CreateTokenRequest { subject: Some(subject), lifetime_seconds, ..Default::default() };

@@ -95,7 +95,7 @@ impl Api {
                 Target::parse(&parts, |group, version| forwarder.is_delegated(group, version))
             {
                 let request = Request::from_parts(parts, body);
-                return Box::pin(forward(forwarder, &client, target, request)).await;
+                return forward(forwarder, &client, target, request).await;
             }
             let path = parts.uri.path().trim_end_matches('/');
             if parts.method == Method::GET && path == "/apis" {

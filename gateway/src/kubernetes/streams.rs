@@ -55,26 +55,17 @@ pub(super) async fn serve(
         Sandbox::named(call.client, &call.pod.namespace, &call.pod.name).container(container);
     let is_get = parts.method == Method::GET;
     match call.stream {
-        PodStream::Log if is_get => Box::pin(log::serve(&call, sandbox)).await,
+        PodStream::Log if is_get => log::serve(&call, sandbox).await,
         PodStream::Log => Err(Status::method_not_allowed()),
         _ if !is_get && parts.method != Method::POST => Err(Status::method_not_allowed()),
         PodStream::Exec | PodStream::Attach => {
             let upgrade = channels::Upgrade::parse(&call);
-            Box::pin(channels::serve(
-                &call,
-                &sandbox,
-                prefer_access_error(upgrade, &call, &sandbox).await?,
-            ))
-            .await
+            channels::serve(&call, &sandbox, prefer_access_error(upgrade, &call, &sandbox).await?)
+                .await
         }
         PodStream::PortForward => {
-            Box::pin(check_access(&call, &sandbox)).await?;
-            Box::pin(ports::serve(
-                &call,
-                sandbox,
-                Handshake::from_request(parts, ports::PROTOCOLS)?,
-            ))
-            .await
+            check_access(&call, &sandbox).await?;
+            ports::serve(&call, sandbox, Handshake::from_request(parts, ports::PROTOCOLS)?).await
         }
     }
 }
@@ -87,7 +78,7 @@ async fn prefer_access_error<T>(
     sandbox: &Sandbox,
 ) -> Result<T, Status> {
     if parsed.is_err() {
-        Box::pin(check_access(call, sandbox)).await?;
+        check_access(call, sandbox).await?;
     }
     parsed
 }

@@ -151,7 +151,7 @@ pub(super) async fn replace(
     let change = Change { r#type: Type::Replace, body: body::json(call)?, force: false, options };
     match change.send(call, target, StatusCode::OK).await {
         Err(status) if status.code == StatusCode::NOT_FOUND && creates_on_update(call, target) => {
-            Box::pin(create(call, target)).await
+            create(call, target).await
         }
         result => result,
     }
@@ -202,7 +202,7 @@ pub(super) async fn patch(call: &ApiRequest, target: &Target) -> Result<Response
         return invalid("fieldManager", "Required value: is required for apply patch");
     }
     let body = body::yaml(&call.body)?.to_string().into();
-    let is_new = matches!(Box::pin(call.client.get(&target.key)).await, Err(Error::NotFound(_)));
+    let is_new = matches!(call.client.get(&target.key).await, Err(Error::NotFound(_)));
     let code = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     let change = Change { r#type, body, force: call.params.flag("force"), options };
     change.send(call, target, code).await.map_err(|status| {
@@ -295,7 +295,7 @@ impl Change {
             if dry_run {
                 accepted.preview(&mut written, stored.as_deref());
             } else {
-                Box::pin(accepted.complete(&mut written, call, &target.key)).await;
+                accepted.complete(&mut written, call, &target.key).await;
             }
         }
         // As in Kubernetes, a dry run returns the stored resource version. Otherwise `kubectl diff`

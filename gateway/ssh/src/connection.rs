@@ -41,7 +41,7 @@ impl Handler for Connection {
     type Error = Error;
 
     async fn auth_none(&mut self, user: &str) -> Result<Auth, Error> {
-        self.account = Box::pin(Account::look_up(&self.sandbox, user)).await?;
+        self.account = Account::look_up(&self.sandbox, user).await?;
         Ok(Auth::Accept)
     }
 
@@ -95,7 +95,7 @@ impl Handler for Connection {
     ) -> Result<(), Error> {
         let (sandbox, host, warn) = (self.sandbox.clone(), host.to_owned(), self.warn);
         self.tasks.spawn("ssh port forwarding", OnExit::Log, async move {
-            match Box::pin(forward::connect(&sandbox, &host, port)).await {
+            match forward::connect(&sandbox, &host, port).await {
                 Ok(stream) => {
                     reply.accept().await;
                     forward::relay(channel, stream).await;
@@ -115,7 +115,7 @@ impl Handler for Connection {
         port: &mut u32,
         ssh: &mut Session,
     ) -> Result<bool, Error> {
-        let listener = match Box::pin(forward::listen(&self.sandbox, *port)).await {
+        let listener = match forward::listen(&self.sandbox, *port).await {
             Ok(listener) => listener,
             Err(problem) => {
                 (self.warn)(&problem);
@@ -141,7 +141,7 @@ impl Handler for Connection {
     async fn agent_request(&mut self, _: ChannelId, ssh: &mut Session) -> Result<bool, Error> {
         let Account { user, agent_socket, .. } = &self.account;
         if agent_socket.get().is_none() {
-            match Box::pin(agent::start(&self.sandbox, user, ssh.handle())).await {
+            match agent::start(&self.sandbox, user, ssh.handle()).await {
                 Ok(path) => _ = agent_socket.set(path),
                 Err(error) => (self.warn)(&format!("cannot forward the agent: {error}")),
             }

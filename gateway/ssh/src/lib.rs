@@ -48,7 +48,7 @@ pub async fn serve(
 ) -> Result<(), Error> {
     let end_of_write = Arc::new(EndOfWrite::default());
     let connection = connection::Connection::new(sandbox, warn, Arc::clone(&end_of_write));
-    let (_handle, running) = Box::pin(start_stream(Arc::new(config()), stream, connection)).await?;
+    let (_handle, running) = start_stream(Arc::new(config()), stream, connection).await?;
     let running = Box::pin(running);
     match end_of_write.observe(running).await {
         // Clients may close the stream without a message.

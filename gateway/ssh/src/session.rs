@@ -29,8 +29,7 @@ pub(crate) async fn serve(
     end_of_write: Arc<EndOfWrite>,
 ) {
     let (mut messages, output) = channel.split();
-    let code = match Box::pin(run(&sandbox, &account, &mut messages, &output, &end_of_write)).await
-    {
+    let code = match run(&sandbox, &account, &mut messages, &output, &end_of_write).await {
         Ok(code) => code,
         Err(error) => report(&output, &error.to_string()).await,
     };
@@ -74,14 +73,14 @@ async fn run(
                 break;
             }
             ChannelMsg::RequestSubsystem { name, .. } if name == SFTP => {
-                return Box::pin(run_sftp(sandbox, account, messages, output)).await;
+                return run_sftp(sandbox, account, messages, output).await;
             }
             _ => {}
         }
     }
     let agent_socket = account.agent_socket.get().cloned();
     command.env.extend(agent_socket.map(|path| ("SSH_AUTH_SOCK".to_owned(), path)));
-    Box::pin(run_command(sandbox, command, messages, output, end_of_write)).await
+    run_command(sandbox, command, messages, output, end_of_write).await
 }
 
 async fn run_command(

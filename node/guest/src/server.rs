@@ -138,7 +138,7 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
 /// Serves the call on one connection.
 pub async fn serve_call(stream: impl ByteStream, backend: &impl Backend) {
     // Only the connection can fail, and the caller sees that too.
-    let _ = Box::pin(dispatch(stream, backend)).await;
+    let _ = dispatch(stream, backend).await;
 }
 
 async fn dispatch(mut stream: impl ByteStream, backend: &impl Backend) -> io::Result<()> {

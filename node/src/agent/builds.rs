@@ -83,7 +83,7 @@ impl Builds {
                 let enforce_quotas = async {
                     loop {
                         tokio::time::sleep(QUOTA_INTERVAL).await;
-                        Box::pin(builds.enforce_cache_quotas()).await;
+                        builds.enforce_cache_quotas().await;
                     }
                 };
                 token.run_until_cancelled(tokio::time::timeout(GC_INTERVAL, enforce_quotas)).await;
@@ -122,7 +122,7 @@ impl Builds {
             }
             writer.shutdown().await
         };
-        match Box::pin(respond).await {
+        match respond.await {
             // A dropped socket does not linger long enough for a slow receiver.
             Ok(()) => requests.closed().await,
             Err(error) => tracing::debug!(%error, "cannot respond to a build request"),
@@ -142,21 +142,19 @@ impl Builds {
                     self.images.missing_context_files(namespace_uid, call.digests).await?;
             }
             Some(Body::Checksum(call)) => {
-                response.digests = Box::pin(self.checksum(namespace_uid, call)).await?
+                response.digests = self.checksum(namespace_uid, call).await?
             }
             Some(Body::Inspect(call)) => {
-                let (content, pulled) = Box::pin(self.inspect(namespace, &call)).await?;
+                let (content, pulled) = self.inspect(namespace, &call).await?;
                 response.content = Some(content);
                 response.pulled = pulled;
                 response.verified = !call.image_keys.is_empty();
             }
             Some(Body::Step(call)) => {
-                response.content =
-                    Some(Box::pin(self.step(namespace, namespace_uid, &call)).await?);
+                response.content = Some(self.step(namespace, namespace_uid, &call).await?);
             }
             Some(Body::LoadLayers(call)) => {
-                response.content =
-                    Some(Box::pin(self.images.load_layers(namespace_uid, call)).await?);
+                response.content = Some(self.images.load_layers(namespace_uid, call).await?);
             }
             Some(Body::Output(pod_uid)) if is_file_name(&pod_uid) => {}
             _ => return Err(Error::Other("the agent does not support this request: upgrade it")),
@@ -218,7 +216,7 @@ impl Builds {
             tracing::warn!(%error, "cannot remove unused build files");
         }
         for namespace in self.images.cache_mount_namespaces() {
-            Box::pin(self.trim_caches(namespace)).await;
+            self.trim_caches(namespace).await;
         }
     }
 }

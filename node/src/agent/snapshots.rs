@@ -197,7 +197,7 @@ impl Fetcher {
         RemoteImage { request, resolved, .. }: &RemoteImage,
         fetch: BoxFuture<'_, Result<ImageGuard, Error>>,
     ) -> Result<ImageGuard, Error> {
-        if let Some(guard) = Box::pin(self.images.load_resolved(request, resolved)).await {
+        if let Some(guard) = self.images.load_resolved(request, resolved).await {
             return Ok(guard);
         }
         fetch.await.inspect(|guard| self.images.index_resolved(request, resolved, &guard.digest))
@@ -207,7 +207,7 @@ impl Fetcher {
     async fn store(&self, request: &v1::ResolveImageRequest) -> Result<String, Error> {
         let source = self.resolve(&request.namespace, &request.image).await?;
         let held = self.images.fetch_snapshot(&source.resolved, &source).await?;
-        Box::pin(self.images.unpack_replica(&held)).await?;
+        self.images.unpack_replica(&held).await?;
         self.images.sync().await?;
         Ok(source.resolved.snapshot_uid)
     }
@@ -221,7 +221,7 @@ impl Fetcher {
     }
 
     async fn review(&self) {
-        if let Err(error) = Box::pin(self.try_review()).await {
+        if let Err(error) = self.try_review().await {
             tracing::warn!(%error, "cannot remove deleted snapshots");
         }
     }

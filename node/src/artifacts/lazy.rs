@@ -149,7 +149,7 @@ impl Images {
             }
             record.lazy = Some(subject);
         }
-        Box::pin(self.put(record)).await?;
+        self.put(record).await?;
         self.hold(&image).ok_or_else(|| Error::NotFound(image.to_string()))
     }
 

@@ -36,7 +36,7 @@ impl NeededImages {
 impl Images {
     pub(super) async fn needed_images(&self) -> Result<NeededImages, Error> {
         let Some(client) = self.0.client.get() else { return Ok(NeededImages::default()) };
-        let uses = match Box::pin(client.image_uses()).await {
+        let uses = match client.image_uses().await {
             Ok(uses) => uses,
             // The servers of release 0.4.0 lack the call.
             Err(ClientError::Internal(_)) => Vec::new(),

@@ -134,7 +134,7 @@ impl Images {
             }
             Ok(architectures)
         };
-        Box::pin(self.try_registries(name, &credentials, look_up)).await
+        self.try_registries(name, &credentials, look_up).await
     }
 
     fn is_verified(&self, image: &Digest, name: &Reference, keys: &[String]) -> bool {
@@ -183,7 +183,7 @@ impl Images {
         let target = repository.digest().await?;
         let signer = match keys {
             [] => None,
-            _ => Some(Box::pin(signatures::verify(&repository, name, &target, keys)).await?),
+            _ => Some(signatures::verify(&repository, name, &target, keys).await?),
         };
         // An import can give any name to any content, so the first verification reads the manifest.
         let present = self.find_any(&name.at(target.clone()));

@@ -45,10 +45,10 @@ pub(super) async fn verify(
     keys: &[String],
 ) -> Result<String, Error> {
     let mut search = Search { repository, digest, keys, has_signatures: false, error: None };
-    if let Some(key) = Box::pin(search.in_tag()).await {
+    if let Some(key) = search.in_tag().await {
         return Ok(key);
     }
-    if let Some(key) = Box::pin(search.in_referrers()).await {
+    if let Some(key) = search.in_referrers().await {
         return Ok(key);
     }
     let problem = if search.has_signatures {

@@ -256,7 +256,7 @@ impl VmProvider {
             job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
             let image = resources.image.as_ref();
             if let Some(image) = image.filter(|_| is_new && node_path.is_none()) {
-                Box::pin(self.link_lazy_root(&image.digest, dir)).await.map_err(create_failed)?;
+                self.link_lazy_root(&image.digest, dir).await.map_err(create_failed)?;
             }
             let is_frequent = job.images.is_some()
                 && job.has_room

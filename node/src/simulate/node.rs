@@ -60,7 +60,7 @@ pub(super) async fn run(client: Client, config: Config, context: Arc<SimulationC
     let host_ip = address.map(|address| address.to_string()).unwrap_or_default();
     let addresses = watch::Sender::new(Addresses::default());
     let mut registration = Registration::new(&client, &config, &context, &host_ip, &addresses);
-    let mut node_uid = Box::pin(register(&mut registration, &config, &context)).await;
+    let mut node_uid = register(&mut registration, &config, &context).await;
     // Start the node's other tasks only after it has registered. If all nodes connected at once,
     // they would starve each other.
     let renewal = Renewal {
@@ -116,7 +116,7 @@ pub(super) async fn run(client: Client, config: Config, context: Arc<SimulationC
         let mut node_tasks: FuturesUnordered<_> = node_tasks.into_iter().collect();
         node_tasks.next().await;
         drop(node_tasks);
-        node_uid = Box::pin(register(&mut registration, &config, &context)).await;
+        node_uid = register(&mut registration, &config, &context).await;
     }
 }
 

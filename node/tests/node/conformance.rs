@@ -184,7 +184,7 @@ macro_rules! slow_suite {
         async fn the_short_set_passes() {
             declarations::assert_covered($name, &[$(stringify!($group)),*]).await;
             if let Some(node) = fixture(concat!(module_path!(), "::the_short_set_passes")).await {
-                $(Box::pin($case(&node)).await;)*
+                $(         $case(&node) .await;)*
             }
         }
 

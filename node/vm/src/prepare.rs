@@ -164,7 +164,7 @@ impl Settings {
             if cached.accelerator == Accelerator::Emulation
                 && attempt.is_worthwhile(&cached.kvm_problem)
                 && File::create_new(entry.join(attempt.marker())).is_ok()
-                && let Ok(host) = Box::pin(self.trial(&qemu, &kernel, &boot, shape)).await
+                && let Ok(host) = self.trial(&qemu, &kernel, &boot, shape).await
             {
                 write_result(&entry, &Ok(host))?;
             }

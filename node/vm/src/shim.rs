@@ -117,8 +117,8 @@ pub fn run(dir: &Path, read_plan: impl FnOnce() -> io::Result<(Plan, Pod)>) -> i
             let sandbox =
                 Sandbox { dir, plan: &plan, main, listener, requests, status: &mut status };
             match &plan.guest {
-                Guest::Root(root) => Box::pin(follow_agent(sandbox, root, pod)).await,
-                Guest::DiskImage(image) => Box::pin(disk_image::follow(sandbox, image)).await,
+                Guest::Root(root) => follow_agent(sandbox, root, pod).await,
+                Guest::DiskImage(image) => disk_image::follow(sandbox, image).await,
             }
         };
         let to_failed_exit =

@@ -177,7 +177,7 @@ impl Forward for ForwardService {
     ) -> Result<Response<ImageIndexSpec>, Status> {
         calling_server(&request)?;
         let update = self.0.sessions.update_image_index_as_leader(request.get_ref());
-        Ok(Response::new(Box::pin(update).await?))
+        Ok(Response::new(update.await?))
     }
 
     async fn wake_pod(

@@ -189,7 +189,7 @@ impl HistoryService {
             since_ms: event.time.as_ref().map_or(0, unix_ms),
             exists: pod.is_some(),
         };
-        let mut part = Box::pin(self.sessions.read_record(view, &identity.uid, &request)).await?;
+        let mut part = self.sessions.read_record(view, &identity.uid, &request).await?;
         if let Some(pod) = pod {
             history::set_pod(&mut part, pod);
         }

@@ -74,7 +74,7 @@ impl Pools for PoolsService {
             self.writes.submit(&identity, write.into()).await.map_err(Error::from)?;
         match reply {
             Reply::Claimed(response) => {
-                Box::pin(self.await_network_policies(&namespace, &response, &identity.uid)).await;
+                self.await_network_policies(&namespace, &response, &identity.uid).await;
                 Ok(with_warnings(response, &warnings))
             }
             _ => Err(unexpected_reply().into()),

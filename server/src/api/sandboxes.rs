@@ -111,7 +111,7 @@ impl Sandboxes for SandboxesService {
         let restore = request.get_ref();
         let call =
             self.begin(&request, restore.sandbox.as_ref(), restore.request_id.as_ref()).await?;
-        let (response, warnings) = Box::pin(call.restore(restore)).await?;
+        let (response, warnings) = call.restore(restore).await?;
         Ok(with_warnings(response, &warnings))
     }
 
@@ -123,7 +123,7 @@ impl Sandboxes for SandboxesService {
         let call =
             self.begin(&request, hibernate.sandbox.as_ref(), hibernate.request_id.as_ref()).await?;
         Ok(with_inode_warning(
-            Box::pin(call.hibernate(hibernate)).await?,
+            call.hibernate(hibernate).await?,
             hibernation::warning_after_hibernation,
         ))
     }
@@ -134,7 +134,7 @@ impl Sandboxes for SandboxesService {
     ) -> Result<Response<v1::SandboxResponse>, Status> {
         let wake = request.get_ref();
         let call = self.begin(&request, wake.sandbox.as_ref(), wake.request_id.as_ref()).await?;
-        Ok(with_inode_warning(Box::pin(call.wake(wake)).await?, hibernation::warning_after_wake))
+        Ok(with_inode_warning(call.wake(wake).await?, hibernation::warning_after_wake))
     }
 
     async fn r#move(
@@ -144,10 +144,7 @@ impl Sandboxes for SandboxesService {
         let message = request.get_ref();
         let call =
             self.begin(&request, message.sandbox.as_ref(), message.request_id.as_ref()).await?;
-        Ok(with_inode_warning(
-            Box::pin(call.move_pod(message)).await?,
-            hibernation::warning_after_move,
-        ))
+        Ok(with_inode_warning(call.move_pod(message).await?, hibernation::warning_after_move))
     }
 
     async fn resize(
@@ -167,7 +164,7 @@ impl Sandboxes for SandboxesService {
     ) -> Result<Response<v1::UpdateNetworkResponse>, Status> {
         let update = request.get_ref();
         let call = self.begin(&request, update.sandbox.as_ref(), None).await?;
-        let (response, warnings) = Box::pin(call.update_network(update)).await?;
+        let (response, warnings) = call.update_network(update).await?;
         Ok(with_warnings(response, &warnings))
     }
 
@@ -175,7 +172,7 @@ impl Sandboxes for SandboxesService {
         &self,
         request: Request<v1::ConfirmMembershipRequest>,
     ) -> Result<Response<v1::ConfirmMembershipResponse>, Status> {
-        Ok(Response::new(Box::pin(membership::confirm(self, &request)).await?))
+        Ok(Response::new(membership::confirm(self, &request).await?))
     }
 
     async fn read_egress_log(
@@ -183,7 +180,7 @@ impl Sandboxes for SandboxesService {
         request: Request<v1::ReadEgressLogRequest>,
     ) -> Result<Response<v1::EgressLog>, Status> {
         let call = self.begin(&request, request.get_ref().sandbox.as_ref(), None).await?;
-        Ok(Response::new(Box::pin(call.read_egress_log()).await?))
+        Ok(Response::new(call.read_egress_log().await?))
     }
 }
 

@@ -33,7 +33,7 @@ impl Storage {
     ) -> Result<BackupResponse, Error> {
         self.bucket()?;
         let _maintenance = self.lock_maintenance().await;
-        let result = Box::pin(self.write_backup(kind, raft, clock)).await;
+        let result = self.write_backup(kind, raft, clock).await;
         self.state().backup_problem =
             result.as_ref().err().map(|error| format!("the last backup failed: {error}"));
         if kind == BackupKind::Regular {

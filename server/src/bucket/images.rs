@@ -66,7 +66,7 @@ impl Upload {
                 None => Vec::new(),
             };
             if shared.is_empty() {
-                names.extend(Box::pin(self.store_blob(sessions, &parts, &prefix, blob)).await?);
+                names.extend(self.store_blob(sessions, &parts, &prefix, blob).await?);
             }
             names.extend(shared);
         }

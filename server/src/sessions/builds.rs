@@ -65,7 +65,7 @@ impl Sessions {
                 body: Some(body),
             }),
         };
-        Box::pin(self.open_path(&open)).await.map_err(|error| match error {
+        self.open_path(&open).await.map_err(|error| match error {
             DialError::Unsupported(_) | DialError::Refused(Refusal::Failed(_)) => {
                 CallError::Failed(format!(
                     "the agent of node {node} does not support builds: upgrade it"

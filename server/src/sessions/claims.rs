@@ -23,7 +23,7 @@ impl Sessions {
         caller: &str,
     ) -> Result<(), DialError> {
         let Some(request) = self.confirmation_request(pod, caller) else { return Ok(()) };
-        match Box::pin(self.open_path(&request)).await {
+        match self.open_path(&request).await {
             // Agents of earlier releases cannot confirm, and their pods stay usable.
             Ok(_) | Err(DialError::Unsupported(_)) => Ok(()),
             Err(DialError::Refused(Refusal::Failed(problem))) if problem == UNKNOWN_PATH => Ok(()),

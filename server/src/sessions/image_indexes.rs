@@ -39,11 +39,11 @@ impl Sessions {
         }
         let leadership = *self.deps.handle.leadership().borrow();
         if leadership.is_self {
-            return Box::pin(self.update_image_index_as_leader(&update)).await;
+            return self.update_image_index_as_leader(&update).await;
         }
         let leader = leadership.leader.ok_or_else(no_leader)?;
         let mut peer = self.deps.peers.client(leader).map_err(|_| no_leader())?;
-        Ok(Box::pin(peer.update_image_index(update)).await.map_err(|_| no_leader())?.into_inner())
+        Ok(peer.update_image_index(update).await.map_err(|_| no_leader())?.into_inner())
     }
 
     pub(crate) async fn update_image_index_as_leader(
@@ -52,7 +52,7 @@ impl Sessions {
     ) -> Result<v1::ImageIndexSpec, Error> {
         let term = self.leading_term().ok_or_else(no_leader)?;
         let leader = Leader::new(self.deps.handle.clone(), term, "image-indexes");
-        let has_key = Box::pin(data_keys::ensure(&leader, self.storage(), SYSTEM_NAMESPACE)).await;
+        let has_key = data_keys::ensure(&leader, self.storage(), SYSTEM_NAMESPACE).await;
         has_key.map_err(Error::Precondition)?;
         let image = update.request.as_ref().and_then(|request| request.image.clone());
         let image = image.unwrap_or_default();

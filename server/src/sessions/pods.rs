@@ -245,7 +245,7 @@ impl Pods for PodsService {
         let start = match read_start(request.get_mut(), |request| request.body).await? {
             port_forward_request::Body::Start(start) => start,
             port_forward_request::Body::Accept(accept) => {
-                return Box::pin(self.accept_reverse(caller, accept, request)).await;
+                return self.accept_reverse(caller, accept, request).await;
             }
             _ => return Err(missing_start_error().into()),
         };
@@ -275,7 +275,7 @@ impl Pods for PodsService {
         container.clear();
         let authorizing = self.authorize_pod(caller, &pod, &mut container, EXEC);
         let (connection_result, authorized) =
-            Box::pin(futures_util::future::try_join(early_connect, authorizing)).await?;
+            futures_util::future::try_join(early_connect, authorizing).await?;
         let Ok(port @ 1..) = u16::try_from(number) else {
             let problem = format!("{number} is not a valid port");
             return Err(Error::invalid("start.port", problem, "use a port from 1 to 65535").into());
@@ -285,7 +285,7 @@ impl Pods for PodsService {
         let connection_result =
             match connection_result.filter(|_| early_dial.as_ref() == Some(&dial)) {
                 Some(connection_result) => connection_result,
-                None if is_udp => Box::pin(self.sessions.dial_udp(&dial)).await,
+                None if is_udp => self.sessions.dial_udp(&dial).await,
                 None => self.sessions.dial(&dial).await,
             };
         let connection = connection_result
@@ -298,7 +298,7 @@ impl Pods for PodsService {
         &self,
         request: Request<v1::ReverseForwardRequest>,
     ) -> Result<Response<Self::ReverseForwardStream>, Status> {
-        Box::pin(reverse::start(self.clone(), request)).await.map(Response::new)
+        reverse::start(self.clone(), request).await.map(Response::new)
     }
 
     async fn usage(

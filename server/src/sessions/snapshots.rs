@@ -212,7 +212,7 @@ impl Sessions {
         let repository = self.storage().bucket().map_err(refuse)?.namespace(namespace);
         let data_key = self.storage().data_key(view, namespace).map_err(Error::Precondition)?;
         let read = crate::bucket::images::read_blob(&repository, &data_key, snapshot_uid, digest);
-        let parts = Box::pin(read).await.map_err(refuse)?;
+        let parts = read.await.map_err(refuse)?;
         let chunks = parts.map_err(move |error| Status::from(refuse(error))).map_ok(split_blob);
         Ok(chunks.try_flatten().boxed())
     }

@@ -102,7 +102,7 @@ impl Sessions {
             path: TUNNEL_PATH.to_owned(),
             head: frame_message(&call),
         };
-        let connection = Box::pin(self.open_path(&open)).await.map_err(|error| match error {
+        let connection = self.open_path(&open).await.map_err(|error| match error {
             DialError::Unsupported(_) | DialError::Refused(Refusal::Failed(_)) => {
                 let message = format!(
                     "the agent of node {node} does not support StorageSnapshots: upgrade it"

@@ -111,7 +111,7 @@ impl Webhooks {
                 failure = unconfirmed;
                 continue;
             }
-            match Box::pin(sessions.dial(&ingress::dial_request(pod))).await {
+            match sessions.dial(&ingress::dial_request(pod)).await {
                 Ok(connection) => return Ok(Box::new(connection)),
                 Err(error) => failure = ingress::to_failure(&error),
             }

@@ -63,7 +63,7 @@ impl Writes {
             // Boxed, because this path is rare and would enlarge the future of every forwarded
             // write.
             Ok(Err(ForwardError::Unimplemented)) => {
-                Box::pin(self.forward_unary(leader, identity, write)).await
+                self.forward_unary(leader, identity, write).await
             }
             Ok(Err(ForwardError::Unknown(problem))) => unknown_outcome(leader, write, &problem),
             Err(_) => unknown_outcome(leader, write, "the response timed out"),

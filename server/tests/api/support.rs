@@ -125,7 +125,7 @@ impl Cluster {
         let (exit_sender, exit_receiver) = oneshot::channel();
         let token = shutdown.clone();
         self.tasks.spawn(format!("server {}", index + 1), OnExit::Log, async move {
-            let _ = exit_sender.send(Box::pin(app.run(token)).await);
+            let _ = exit_sender.send(app.run(token).await);
         });
         Ok(RunningServer { shutdown, exit: exit_receiver })
     }

@@ -41,7 +41,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Measures each comparison `runs` times, and then one build of a context of `context_mib`.
 pub async fn measure_builds(spec: Spec, runs: usize, context_mib: u64) -> Result<String, String> {
-    Box::pin(measure(spec, runs, context_mib)).await.map_err(|error| error.to_string())
+    measure(spec, runs, context_mib).await.map_err(|error| error.to_string())
 }
 
 async fn measure(spec: Spec, runs: usize, context_mib: u64) -> Result<String, BoxError> {
@@ -52,14 +52,14 @@ async fn measure(spec: Spec, runs: usize, context_mib: u64) -> Result<String, Bo
     let buildkit = BuildKit::start().await?;
     let mut times: [[Vec<Duration>; 2]; 3] = Default::default();
     let warm_up = [write_context(&cluster, "warm-up", 0, 0)?];
-    Box::pin(compare(&cluster, &buildkit, &warm_up)).await?;
+    compare(&cluster, &buildkit, &warm_up).await?;
     for run in 0..runs {
         let single = [write_context(&cluster, &format!("single-{run}"), 0, 7)?];
         let many = (0..CONCURRENT_BUILDS)
             .map(|index| write_context(&cluster, &format!("many-{run}"), index, 4));
         let many = many.collect::<io::Result<Vec<_>>>()?;
         for (row, contexts) in times.iter_mut().zip([&single[..], &single[..], &many[..]]) {
-            let (boss, docker) = Box::pin(compare(&cluster, &buildkit, contexts)).await?;
+            let (boss, docker) = compare(&cluster, &buildkit, contexts).await?;
             row[0].push(boss);
             row[1].push(docker);
         }
@@ -72,9 +72,9 @@ async fn measure(spec: Spec, runs: usize, context_mib: u64) -> Result<String, Bo
             "\n{name}: BuildKit p50 / Boss p50: {ratio:.1}\n  Boss      {boss}\n  BuildKit  {docker}"
         )?;
     }
-    let executions = Box::pin(count_executions(&cluster, "echo many-0 0 ")).await?;
+    let executions = count_executions(&cluster, "echo many-0 0 ").await?;
     writeln!(report, "\nexecutions of a step that {CONCURRENT_BUILDS} builds share: {executions}")?;
-    Ok(report + &Box::pin(measure_large_context(&cluster, context_mib)).await?)
+    Ok(report + &measure_large_context(&cluster, context_mib).await?)
 }
 
 /// Writes a Dockerfile with a `WORKDIR` and `shared_runs` commands that all builds of `group` share,
@@ -102,7 +102,7 @@ async fn compare(
     contexts: &[PathBuf],
 ) -> Result<(Duration, Duration), BoxError> {
     let boss = build_all(contexts, || bossctl(cluster, &[])).await?;
-    Box::pin(wait_for_cleanup(cluster)).await?;
+    wait_for_cleanup(cluster).await?;
     Ok((boss, build_all(contexts, || Ok(buildkit.docker())).await?))
 }
 

@@ -52,8 +52,8 @@ pub async fn measure_claims(
         batch_elapsed: Duration::ZERO,
         cold_claims: 0,
     };
-    Box::pin(report.measure_latency(spec, runs)).await?;
-    Box::pin(report.measure_throughput(Spec { nodes: SIMULATED_NODES, ..spec })).await?;
+    report.measure_latency(spec, runs).await?;
+    report.measure_throughput(Spec { nodes: SIMULATED_NODES, ..spec }).await?;
     Ok(report)
 }
 

@@ -33,7 +33,7 @@ pub struct CommandsReport {
 
 /// Measures `runs` of each kind through each server, using the SDK on an open connection.
 pub async fn measure_commands(spec: Spec, runs: usize) -> Result<CommandsReport, String> {
-    Box::pin(measure(spec, runs)).await.map_err(|error| error.to_string())
+    measure(spec, runs).await.map_err(|error| error.to_string())
 }
 
 async fn measure(spec: Spec, runs: usize) -> Result<CommandsReport, BoxError> {
@@ -60,9 +60,7 @@ async fn measure(spec: Spec, runs: usize) -> Result<CommandsReport, BoxError> {
                 // Discard the first run, which opens connections and warms the caches.
                 for run in 0..=RUNS_PER_BATCH {
                     let start = Instant::now();
-                    if Box::pin(run_operation(row, &sandbox, docker.as_ref().ok())).await?
-                        && run > 0
-                    {
+                    if run_operation(row, &sandbox, docker.as_ref().ok()).await? && run > 0 {
                         times.push(start.elapsed());
                     }
                 }

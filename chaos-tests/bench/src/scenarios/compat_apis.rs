@@ -59,7 +59,7 @@ struct Delete {
 /// Measures `runs` operations of each API, alternately. Needs root, because the pods have networks.
 pub fn measure_compat_apis(spec: Spec, runs: usize) -> Result<String, String> {
     let spec = Spec { placement: Placement::Isolated(Isolation::default()), ..spec };
-    let measured = net::in_new_namespaces(async || Box::pin(measure(spec, runs)).await);
+    let measured = net::in_new_namespaces(async || measure(spec, runs).await);
     measured.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
@@ -112,7 +112,7 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, BoxError> {
     }
     let creates = Latencies::new(creates);
     let rounds = Latencies::new(rounds);
-    let e2b = Box::pin(compare_e2b(&cluster, &serve, runs)).await?;
+    let e2b = compare_e2b(&cluster, &serve, runs).await?;
     Ok(format!(
         "compatibility APIs\n{environment}\nfast-sandbox create, strong mode  {creates}\n\
          BoxRun create, exec, remove       {rounds}\n{e2b}"
@@ -136,7 +136,7 @@ async fn compare_e2b(cluster: &Cluster, serve: &Serve, runs: usize) -> Result<St
     let mut times: [Vec<Duration>; 5] = Default::default();
     let [cycles, docker_cycles, bursts, docker_bursts, client] = &mut times;
     for _ in 0..ROUNDS {
-        let mut measured = Box::pin(measure_e2b_cycles(cluster, serve, &sizes)).await?;
+        let mut measured = measure_e2b_cycles(cluster, serve, &sizes).await?;
         let (elapsed, cpu_time) = measured.pop().ok_or("the SDK has printed no times")?;
         bursts.push(elapsed);
         client.push(cpu_time);

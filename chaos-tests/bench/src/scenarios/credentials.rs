@@ -24,7 +24,7 @@ const STARTS_PER_ROUND: usize = 20;
 
 /// Runs the benchmark and returns its table.
 pub fn measure_credentials(rounds: usize) -> Result<String, String> {
-    let measured = net::in_new_namespaces(async || Box::pin(measure(rounds)).await);
+    let measured = net::in_new_namespaces(async || measure(rounds).await);
     measured.map_err(|error| error.to_string())?
 }
 

@@ -15,13 +15,13 @@ const WORKLOADS: [&str; 6] = ["cli-run", "cli-exec", "py-run", "py-exec", "compo
 pub fn measure_docker(spec: Spec, runs: usize) -> Result<String, String> {
     let placement = Placement::Isolated(Isolation { clients: 1, ..Isolation::default() });
     let spec = Spec { placement, ..spec };
-    let measured = net::in_new_namespaces(async || Box::pin(measure(spec, runs)).await);
+    let measured = net::in_new_namespaces(async || measure(spec, runs).await);
     measured.map_err(|error| error.to_string())?
 }
 
 async fn measure(spec: Spec, runs: usize) -> Result<String, String> {
     let mut report = format!("Docker clients\n{}\n", Environment::capture(spec));
-    let boss = Box::pin(Docker::start(spec)).await;
+    let boss = Docker::start(spec).await;
     let host = boss.cluster.network().and_then(|network| network.namespace(net::Host::client(0)));
     let dockerd = baselines::Docker::start(&boss.cluster.dir().join("d"), host).await?;
     let (script, runs) = (include_str!("docker_clients.py"), runs.to_string());

@@ -43,7 +43,7 @@ pub struct ForksReport {
 
 /// Measures `runs` forks into `count` copies, each after writing new random data.
 pub async fn measure_forks(spec: Spec, runs: usize, count: usize) -> Result<ForksReport, String> {
-    Box::pin(measure(spec, runs, count)).await.map_err(|error| error.to_string())
+    measure(spec, runs, count).await.map_err(|error| error.to_string())
 }
 
 async fn measure(spec: Spec, runs: usize, count: usize) -> Result<ForksReport, BoxError> {

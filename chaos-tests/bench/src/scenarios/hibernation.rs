@@ -63,9 +63,7 @@ pub async fn measure_hibernation(
     runs: usize,
     pods: u64,
 ) -> Result<HibernationReport, String> {
-    Box::pin(measure(Spec { nodes: 2, ..spec }, runs, pods))
-        .await
-        .map_err(|error| error.to_string())
+    measure(Spec { nodes: 2, ..spec }, runs, pods).await.map_err(|error| error.to_string())
 }
 
 async fn measure(spec: Spec, runs: usize, pods: u64) -> Result<HibernationReport, BoxError> {

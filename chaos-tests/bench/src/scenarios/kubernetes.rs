@@ -72,10 +72,10 @@ pub fn measure_kubernetes(runs: usize) -> Result<KubernetesReport, String> {
     let mut rows = Vec::new();
     let result = net::in_new_namespaces(async || {
         kube::prepare_network()?;
-        rows.push(Box::pin(api::measure_first_write(runs)).await?);
-        rows.extend(Box::pin(api::measure_requests(runs)).await?);
-        rows.push(Box::pin(workloads::measure_replica_binding(runs)).await?);
-        rows.extend(Box::pin(workloads::measure_with_real_node(spec, runs)).await?);
+        rows.push(api::measure_first_write(runs).await?);
+        rows.extend(api::measure_requests(runs).await?);
+        rows.push(workloads::measure_replica_binding(runs).await?);
+        rows.extend(workloads::measure_with_real_node(spec, runs).await?);
         Ok(())
     });
     let report = KubernetesReport { environment, rows };

@@ -69,7 +69,7 @@ pub async fn measure_life_cycles(
     load.check()?;
     let spec = Spec { nodes: load.nodes as usize, ..spec };
     let environment = Environment::capture(spec);
-    let (cluster, _nodes) = Box::pin(Cluster::start_with_simulated_nodes(spec)).await;
+    let (cluster, _nodes) = Cluster::start_with_simulated_nodes(spec).await;
     let connections: Vec<Client> = cluster.server_ids().map(|id| cluster.client(id)).collect();
     let clients: Vec<&Client> = connections.iter().cycle().take(load.clients as usize).collect();
     let mut standing = 0;
@@ -78,8 +78,7 @@ pub async fn measure_life_cycles(
         started.map_err(|error| format!("a standing sandbox failed: {error}"))?;
         standing = size;
         wait_for_idle(&cluster).await;
-        let costs =
-            Box::pin(measure(&cluster, &clients, Duration::from_secs(load.seconds))).await?;
+        let costs = measure(&cluster, &clients, Duration::from_secs(load.seconds)).await?;
         report(&format!("with {standing} standing sandboxes\n{costs}\n"));
     }
     Ok(environment)

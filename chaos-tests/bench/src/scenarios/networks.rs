@@ -50,7 +50,7 @@ pub fn measure_networks(spec: Spec, load: NetworkLoad) -> Result<NetworksReport,
         placement: Placement::Isolated(Isolation { clients: 2, ..Isolation::default() }),
         ..spec
     };
-    let measured = net::in_new_namespaces(async || Box::pin(measure(spec, load)).await);
+    let measured = net::in_new_namespaces(async || measure(spec, load).await);
     measured.map_err(|error| error.to_string())?
 }
 

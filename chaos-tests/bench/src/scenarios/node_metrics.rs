@@ -52,7 +52,7 @@ pub fn measure_node_metrics(load: &NodeMetricsLoad) -> Result<String, String> {
     if let Some(reason) = net::unsupported_reason() {
         return Err(reason);
     }
-    let measured = net::in_new_namespaces(async || Box::pin(measure(load)).await);
+    let measured = net::in_new_namespaces(async || measure(load).await);
     measured.map_err(|error| error.to_string())?
 }
 
@@ -114,7 +114,7 @@ async fn observe(
         namespace: "empty".to_owned(),
         ..v1::UsageRequest::default()
     };
-    let responds = async || Box::pin(client.usage(request.clone())).await;
+    let responds = async || client.usage(request.clone()).await;
     wait::or_fail(wait::until("the agent responds", ADOPTION_TIMEOUT, responds).await);
     sleep(SETTLE_TIME).await;
     let agent = cluster.node(0).ok_or(EXITED)?.id().pid;

@@ -52,7 +52,7 @@ struct Route {
 
 /// Runs the benchmark and returns its table.
 pub async fn measure_proxy(spec: Spec, rounds: usize) -> Result<String, String> {
-    Box::pin(measure(spec, rounds)).await.map_err(|error| error.to_string())
+    measure(spec, rounds).await.map_err(|error| error.to_string())
 }
 
 async fn measure(spec: Spec, rounds: usize) -> BenchResult<String> {

@@ -56,11 +56,11 @@ pub async fn measure_queue(
     }
     let spec = Spec { nodes: places / PLACES_PER_NODE, ..spec };
     let environment = Environment::capture(spec);
-    let (cluster, _nodes) = Box::pin(Cluster::start_with_simulated_nodes(spec)).await;
+    let (cluster, _nodes) = Cluster::start_with_simulated_nodes(spec).await;
     let deadlines =
         Deadlines { attempt: STALL_TIMEOUT, overall: STALL_TIMEOUT, ..Deadlines::default() };
     let client = cluster.client(cluster.leader().await).with_deadlines(deadlines);
-    Box::pin(run(&client, requests, places, report)).await.map_err(|error| error.to_string())?;
+    run(&client, requests, places, report).await.map_err(|error| error.to_string())?;
     Ok(environment)
 }
 
@@ -80,7 +80,7 @@ async fn run(
         "{requests} requests for {places} places were accepted in {:.1?}",
         start.elapsed()
     ));
-    let _second = Box::pin(submit(client, TEAMS[1], places)).await?;
+    let _second = submit(client, TEAMS[1], places).await?;
     let mut until_bound = Vec::new();
     for freed in 1..=SINGLE_PLACES {
         let free_and_bind = async |pods: &mut BoundPods| {
@@ -132,7 +132,7 @@ async fn submit(
     let annotations = [(queue::WEIGHT.to_owned(), weight.to_string())].into();
     let metadata =
         Some(v1::ObjectMeta { name: team.to_owned(), annotations, ..Default::default() });
-    Box::pin(client.create(v1::Namespace { metadata, ..Default::default() }.into())).await?;
+    client.create(v1::Namespace { metadata, ..Default::default() }.into()).await?;
     let lease = QueueLease::acquire(client, team).await?;
     let creates = stream::iter(0..count).map(|number| {
         let pod = sandbox::pod(team, &format!("p{number}"), "example.com/none", ["true"]);

@@ -31,7 +31,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Measures each operation on clusters of three servers. Needs root.
 pub async fn sample() -> Result<Sample, BoxError> {
-    let measure = || net::in_new_namespaces(async || Box::pin(measure_sandboxes()).await);
+    let measure = || net::in_new_namespaces(async || measure_sandboxes().await);
     let mut sample = tokio::task::block_in_place(measure)??;
     let scheduling = Box::pin(measure_cost(async {
         // This load saturates a small machine, where shorter timeouts would measure elections.
@@ -40,7 +40,7 @@ pub async fn sample() -> Result<Sample, BoxError> {
         Ok(measure_scheduling(spec, load).await?.binding_times())
     }));
     sample.push(("1,000 replicas bound to 100 nodes".to_owned(), scheduling.await?));
-    sample.push(("one write of 256 clients".to_owned(), Box::pin(versus::write_cost(256)).await));
+    sample.push(("one write of 256 clients".to_owned(), versus::write_cost(256).await));
     Ok(sample)
 }
 
@@ -63,16 +63,13 @@ async fn measure_sandboxes() -> Result<Sample, BoxError> {
     // An unmeasured warm-up, during which the agent detects its providers and fills its caches.
     e2b(&["10"]).await?;
     let costs = [
-        (
-            "`bossctl apply` of a pod, until Running",
-            Box::pin(measure_cost(measure_apply(&cluster))).await?,
-        ),
-        ("`bossctl run --rm IMAGE true`", Box::pin(measure_cost(measure_run(&cluster))).await?),
-        ("E2B: create, `echo`, kill", Box::pin(measure_cost(e2b(&["1"; RUNS]))).await?),
-        ("E2B: 100 at once", Box::pin(measure_cost(e2b(&["100"]))).await?),
+        ("`bossctl apply` of a pod, until Running", measure_cost(measure_apply(&cluster)).await?),
+        ("`bossctl run --rm IMAGE true`", measure_cost(measure_run(&cluster)).await?),
+        ("E2B: create, `echo`, kill", measure_cost(e2b(&["1"; RUNS])).await?),
+        ("E2B: 100 at once", measure_cost(e2b(&["100"])).await?),
     ];
     let mut sample: Sample = costs.map(|(name, cost)| (name.to_owned(), cost)).into();
-    sample.extend(Box::pin(measure_running_sandbox(&cluster)).await?);
+    sample.extend(measure_running_sandbox(&cluster).await?);
     Ok(sample)
 }
 
@@ -125,13 +122,13 @@ async fn measure_running_sandbox(cluster: &Cluster) -> Result<Sample, BoxError> 
 async fn measure_repeatedly(
     operation: impl AsyncFn(u32) -> Result<Duration, BoxError>,
 ) -> Result<Cost, BoxError> {
-    Box::pin(measure_cost(async {
+    measure_cost(async {
         let mut times = Vec::new();
         for run in (0..).take(RUNS) {
             times.push(operation(run).await?);
         }
         Ok(times)
-    }))
+    })
     .await
 }
 

@@ -127,7 +127,7 @@ pub async fn measure_scale(
     let server = binaries::find("boss-server").map_err(|error| error.to_string())?;
     run.log(format!("{}, logs and data in {}", server.display(), run.cluster.dir().display()));
     run.log(format!("bossctl --config {}", run.cluster.layout().context_path().display()));
-    let outcome = Box::pin(run.phases()).await;
+    let outcome = run.phases().await;
     if run.load.keep {
         if let Err(problem) = &outcome {
             run.log(problem);
@@ -146,24 +146,24 @@ impl Run<'_> {
         let phases = self.load.phases.clone();
         let ScaleLoad { nodes, deployments, steps, .. } = self.load;
         for step in 0..steps {
-            Box::pin(self.join(share(nodes, steps, step))).await?;
+            self.join(share(nodes, steps, step)).await?;
             if steps == 1 {
                 self.measure_idle().await;
             }
             if phases.contains(&Phase::Pods) {
                 let first = (0..step).map(|step| share(deployments, steps, step)).sum();
-                Box::pin(self.measure_pods(first..first + share(deployments, steps, step))).await?;
+                self.measure_pods(first..first + share(deployments, steps, step)).await?;
             }
         }
         if steps > 1 || phases.contains(&Phase::Pods) {
             self.measure_idle().await;
         }
         if phases.contains(&Phase::Churn) {
-            Box::pin(self.churn()).await?;
+            self.churn().await?;
         }
         for fault in [Phase::Leader, Phase::Restart, Phase::Reconnect] {
             if phases.contains(&fault) {
-                Box::pin(self.fault(fault)).await?;
+                self.fault(fault).await?;
             }
         }
         Ok(())

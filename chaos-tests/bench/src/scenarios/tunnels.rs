@@ -99,7 +99,7 @@ async fn measure(
         tunnelled.push(sample_tunnel(client, echo).await?);
         direct.push(sample_direct(echo).await?);
     }
-    let [reverse, plain] = Box::pin(measure_reverse(client, echo, runs)).await?;
+    let [reverse, plain] = measure_reverse(client, echo, runs).await?;
     Ok([
         format_row("tunnel, until it is open", tunnelled.iter().map(|sample| sample.open)),
         format_row(

@@ -70,7 +70,7 @@ pub struct VmsReport {
 
 /// Measures `runs` starts of each kind alternately, and one fork into `copies`.
 pub async fn measure_vms(spec: Spec, runs: usize, copies: usize) -> Result<VmsReport, String> {
-    Box::pin(measure(spec, runs, copies)).await.map_err(|error| error.to_string())
+    measure(spec, runs, copies).await.map_err(|error| error.to_string())
 }
 
 async fn measure(spec: Spec, runs: usize, copies: usize) -> Result<VmsReport, BoxError> {

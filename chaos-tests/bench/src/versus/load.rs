@@ -139,7 +139,7 @@ impl Boss {
     }
 
     pub(super) async fn measure(&self, load: Load, stop: Stop) -> Measurement {
-        Box::pin(measure_with_cpu(&self.pids(), self.run(load, stop))).await
+        measure_with_cpu(&self.pids(), self.run(load, stop)).await
     }
 
     async fn run(&self, load: Load, stop: Stop) -> Summary {

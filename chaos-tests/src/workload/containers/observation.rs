@@ -119,7 +119,7 @@ impl Observation {
 }
 
 async fn list<T: Resource>(workload: &Containers, api: &Api) -> Result<Vec<T>, String> {
-    let listed = Box::pin(api.list::<T>(&workload.namespace)).await;
+    let listed = api.list::<T>(&workload.namespace).await;
     listed.map(|(objects, _)| objects).map_err(|status| status.to_string())
 }
 

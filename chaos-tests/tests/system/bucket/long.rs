@@ -137,7 +137,7 @@ async fn the_bucket_and_the_keys_bring_back_volumes_and_hibernated_sandboxes() {
     cluster.wait_for_server(1).await;
 
     let node_config = format!("\n[providers.container]\ncriu = \"{}\"\n", criu.display());
-    let id = Box::pin(recover(&mut cluster, &bucket, "", &node_config)).await;
+    let id = recover(&mut cluster, &bucket, "", &node_config).await;
     import_shell(&cluster, &[]).await;
     let reader = start_pod(&cluster, id, with_claim("reader")).await;
     assert_eq!(shell(&reader, inspect).await.unwrap(), expected);
@@ -183,7 +183,7 @@ async fn collection_spares_what_a_backup_needs_and_what_a_restored_registry_does
     unknown.retain(|path| !known.contains(path));
     source.remove(Some(0)).await.unwrap();
 
-    let id = Box::pin(recover(&mut cluster, &bucket, keys, "")).await;
+    let id = recover(&mut cluster, &bucket, keys, "").await;
     let built = start_pod(&cluster, id, unpinned("built", "app:1")).await;
     assert_eq!(shell(&built, "cat /file").await.unwrap(), "built");
     bossctl.succeed(&["snapshot", "create", "built", "marker"]).await;

@@ -14,10 +14,10 @@ pub(super) async fn files_are_read_written_and_watched(cluster: &Cluster, client
     let volumes = "volumes: [{name: small, emptyDir: {medium: Memory, sizeLimit: 1Mi}}]";
     let mounts = "workingDir: /bin, volumeMounts: [{name: small, mountPath: /small}]";
     let sandbox = start_sandbox(client, "files", volumes, mounts).await;
-    Box::pin(files_have_contents_owners_and_modes(&sandbox)).await;
-    Box::pin(a_failed_write_leaves_the_old_file(cluster, &sandbox)).await;
-    Box::pin(links_stay_in_the_container(cluster, &sandbox)).await;
-    Box::pin(changes_are_watched(&sandbox)).await;
+    files_have_contents_owners_and_modes(&sandbox).await;
+    a_failed_write_leaves_the_old_file(cluster, &sandbox).await;
+    links_stay_in_the_container(cluster, &sandbox).await;
+    changes_are_watched(&sandbox).await;
 }
 
 async fn files_have_contents_owners_and_modes(sandbox: &Sandbox) {

@@ -34,7 +34,7 @@ pub(super) async fn requests_fail_with_not_running_or_not_found(client: &Client)
 
 async fn repeat_until_deleted(sandbox: &Sandbox, kind: &str) {
     for round in 0_u32.. {
-        match Box::pin(call(sandbox, kind, round)).await {
+        match call(sandbox, kind, round).await {
             Ok(()) | Err(Error::NotRunning(_) | Error::PortClosed(_)) => {}
             Err(Error::NotFound(_)) => return,
             Err(error) => panic!("{kind} of {}: {error:?}", sandbox.key()),

@@ -33,7 +33,7 @@ async fn containers_get_their_seccomp_profiles_and_host_devices_and_no_other_pri
     if !requirements::is_root() {
         return;
     }
-    let cluster = Box::pin(super::cluster(Spec { servers: 1, ..Spec::default() })).await;
+    let cluster = super::cluster(Spec { servers: 1, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let applied = bossctl.run_with_input(&["apply", "-f", "-"], POD).await;
     assert_eq!((applied.code, applied.stderr.as_str()), (0, ""));

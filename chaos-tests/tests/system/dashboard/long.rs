@@ -20,7 +20,7 @@ const DATA_TIMEOUT: Duration = Duration::from_secs(90);
 #[test]
 fn every_query_of_the_dashboard_returns_data() {
     if requirements::are_met(&[]) {
-        net::in_new_namespaces(async || Box::pin(check_queries()).await)
+        net::in_new_namespaces(async || check_queries().await)
             .expect("root can create a network namespace");
     }
 }

@@ -22,10 +22,10 @@ fn bind_mounts_are_synchronized_both_ways_and_lose_no_file() {
         enforce(docker, "baseline").await;
         let dir = docker.cli.home().join("project");
         fs::create_dir_all(dir.join("src/empty")).unwrap();
-        Box::pin(a_run_sees_the_files_and_leaves_its_own(docker, &dir)).await;
-        Box::pin(a_file_and_a_read_only_directory_are_mounted(docker, &dir)).await;
-        Box::pin(files_keep_their_owner_and_their_writers(docker)).await;
-        Box::pin(a_running_container_follows_edits_and_outlives_serve(docker, &dir)).await;
+        a_run_sees_the_files_and_leaves_its_own(docker, &dir).await;
+        a_file_and_a_read_only_directory_are_mounted(docker, &dir).await;
+        files_keep_their_owner_and_their_writers(docker).await;
+        a_running_container_follows_edits_and_outlives_serve(docker, &dir).await;
         let refused = docker.fail(&format!("create -v /dev/null:/null {IMAGE} true")).await;
         assert!(refused.contains("only files and directories"), "{refused}");
     });

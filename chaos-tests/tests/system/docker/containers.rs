@@ -15,11 +15,11 @@ fn the_docker_cli_and_docker_py_manage_containers() {
         let socket =
             docker.serve.variables()["DOCKER_HOST"].trim_matches('\'').replace("unix://", "");
         assert_eq!(fs::metadata(socket).unwrap().permissions().mode() & 0o777, 0o600);
-        Box::pin(run_relays_streams_and_exit_codes(docker)).await;
-        Box::pin(a_container_keeps_its_files_and_outlives_serve(docker)).await;
-        Box::pin(admission_and_namespaces_apply(docker)).await;
+        run_relays_streams_and_exit_codes(docker).await;
+        a_container_keeps_its_files_and_outlives_serve(docker).await;
+        admission_and_namespaces_apply(docker).await;
         docker.python.succeed(&["-B", &super::script("containers.py"), IMAGE]).await;
-        Box::pin(an_attached_client_outlives_the_agent_and_the_server(docker)).await;
+        an_attached_client_outlives_the_agent_and_the_server(docker).await;
     });
 }
 

@@ -68,19 +68,19 @@ fn words(line: &str) -> Vec<&str> {
 #[test]
 fn a_tenant_builds_commits_saves_and_loads_images_that_only_its_namespace_sees() {
     Docker::test(async |docker| {
-        Box::pin(bossctl_accepts_docker_habits(&docker.cluster)).await;
+        bossctl_accepts_docker_habits(&docker.cluster).await;
         let admin = Tenant::serve(&docker.cluster, &["-n", "red"]).await;
-        Box::pin(Tenant::log_in(&docker.cluster)).await;
+        Tenant::log_in(&docker.cluster).await;
         let red = Tenant::serve(&docker.cluster, &["-n", "red"]).await;
         let blue = Tenant::serve(&docker.cluster, &["-n", "blue"]).await;
-        Box::pin(a_pull_does_not_pin_the_name_for_pods(&red, &docker.cluster)).await;
-        let id = Box::pin(build_and_commit(&red)).await;
+        a_pull_does_not_pin_the_name_for_pods(&red, &docker.cluster).await;
+        let id = build_and_commit(&red).await;
         // An editor cannot choose the code of another user's privileged container.
         admin.fail("create --privileged done", "not named by your Docker client").await;
         red.fail("create --privileged app", "denied the request").await;
         assert_eq!(blue.run("images -aq").await, "");
         blue.fail(&format!("save -o stolen.tar {id}"), "No such image").await;
-        Box::pin(save_and_load(&red, &blue, &id)).await;
+        save_and_load(&red, &blue, &id).await;
 
         red.fail("rmi app", "must be forced").await;
         red.run(&format!("tag {id} team/copy:1")).await;

@@ -59,8 +59,8 @@ fn a_container_shares_the_network_of_another_until_that_one_stops() {
         docker.run(&format!("exec peer {CONNECT} owner 80 -e busybox true")).await;
         let chained = format!("run --rm --network container:app {IMAGE} busybox hostname");
         assert_eq!(docker.run(&chained).await, "box");
-        Box::pin(conflicting_operations_are_refused(docker)).await;
-        Box::pin(joining_requires_exec_into_the_owner(docker)).await;
+        conflicting_operations_are_refused(docker).await;
+        joining_requires_exec_into_the_owner(docker).await;
 
         restart_agents(docker, "app").await;
         docker.run("exec app busybox ping -c1 -W5 peer").await;
@@ -172,9 +172,9 @@ fn a_tenant_gets_udp_ports_sysctls_dockerenv_and_setuid_on_volumes() {
 
         let server = socket_in(&docker.run("inspect -f {{.State.Pid}} dns").await, 53);
         let published = docker.run("port dns 53/udp").await;
-        Box::pin(exchange_datagrams(docker, &server, &published)).await;
+        exchange_datagrams(docker, &server, &published).await;
         docker.serve.restart().await;
-        Box::pin(exchange_datagrams(docker, &server, &published)).await;
+        exchange_datagrams(docker, &server, &published).await;
     });
 }
 

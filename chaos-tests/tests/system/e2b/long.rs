@@ -18,7 +18,7 @@ async fn succeed(program: &Bossctl, args: &[&str]) -> String {
 
 /// Starts a cluster on which `python:3.12` is an image with Jupyter.
 async fn start_with_jupyter() -> (Cluster, Serve) {
-    let (cluster, serve) = Box::pin(start(1)).await;
+    let (cluster, serve) = start(1).await;
     let image = binaries::find_tool("tools/jupyter.tar").display().to_string();
     succeed(&Bossctl::of(&cluster), &["image", "import", &image, "--name", "python:3.12"]).await;
     (cluster, serve)
@@ -43,7 +43,7 @@ async fn run_page(harness: &Bossctl, name: &str) -> String {
 #[test]
 fn skipped_output_is_reported_to_the_client() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start(1)).await;
+        let (cluster, serve) = start(1).await;
         let python = client(&cluster, "python", serve.e2b_variables());
         succeed(&python, &["-B", &script("sdk.py"), "SlowReader"]).await;
     });
@@ -52,7 +52,7 @@ fn skipped_output_is_reported_to_the_client() {
 #[test]
 fn a_template_may_use_ids_above_65535() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start_with_jupyter()).await;
+        let (cluster, serve) = start_with_jupyter().await;
         let python = client(&cluster, "python", serve.e2b_variables());
         succeed(&python, &["-B", &script("sdk.py"), "LargeIds"]).await;
     });
@@ -61,7 +61,7 @@ fn a_template_may_use_ids_above_65535() {
 #[test]
 fn jupyter_kernels_the_cli_and_an_older_sdk_work() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start_with_jupyter()).await;
+        let (cluster, serve) = start_with_jupyter().await;
         let mut variables = serve.e2b_variables();
         variables.extend([
             ("NODE", Clients::path("node")),
@@ -77,7 +77,7 @@ fn jupyter_kernels_the_cli_and_an_older_sdk_work() {
 #[test]
 fn harbor_runs_the_task_of_its_page() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start_with_jupyter()).await;
+        let (cluster, serve) = start_with_jupyter().await;
         let mut variables = serve.e2b_variables();
         // Without these, Harbor contacts public hosts.
         variables.extend([
@@ -94,7 +94,7 @@ fn harbor_runs_the_task_of_its_page() {
 #[test]
 fn inspect_runs_the_task_of_its_page_and_passes_its_self_check() {
     in_network_namespace(async || {
-        let (cluster, _serve) = Box::pin(start_with_jupyter()).await;
+        let (cluster, _serve) = start_with_jupyter().await;
         let wheel = crate::python::build_wheel(&cluster).await;
         let variables = vec![("PYTHONPATH", wheel), ("PYTHONDONTWRITEBYTECODE", "1".into())];
         let inspect = program(&cluster, tool("inspect/bin/inspect"), variables.clone());
@@ -133,7 +133,7 @@ fn test_desktop(class: &'static str) {
         let spec = Spec { servers: 1, placement, ..Spec::default() };
         let mut proxy = String::new();
         let prepare = |cluster: &mut Cluster| proxy = cluster.enable_proxy("")[0].to_string();
-        let Some(cluster) = Box::pin(crate::hibernation::cluster(spec, prepare)).await else {
+        let Some(cluster) = crate::hibernation::cluster(spec, prepare).await else {
             return;
         };
         import_desktop(&cluster).await;
@@ -164,7 +164,7 @@ fn a_browser_keeps_its_login_after_a_hibernation_and_in_a_fork() {
 #[test]
 fn a_request_that_stays_in_the_queue_gets_a_rate_limit_error() {
     in_network_namespace(async || {
-        let (cluster, serve) = Box::pin(start(1)).await;
+        let (cluster, serve) = start(1).await;
         let python = client(&cluster, "python", serve.e2b_variables());
         python.succeed(&["-B", &script("full_quota.py"), "Timeout"]).await;
     });

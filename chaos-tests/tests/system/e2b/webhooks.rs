@@ -26,7 +26,7 @@ async fn start(spec: Spec) -> Cluster {
         let section = "[lifecycle]\nwebhook_egress = ['internet', 'localhost', '127.0.0.2']";
         fs::write(&path, format!("{text}\n{section}\n")).expect("server.toml is writable");
     }
-    Box::pin(cluster.bring_up()).await
+    cluster.bring_up().await
 }
 
 async fn events_at(cluster: &Cluster, id: u64) -> Result<Vec<LifecycleEvent>, String> {
@@ -63,7 +63,7 @@ async fn perform(cluster: &mut Cluster, action: &str, number: u64) {
             cluster.wait_for_server(leader).await;
         }
         "join" => {
-            Box::pin(cluster.add_server(&[])).await;
+            cluster.add_server(&[]).await;
         }
         "compare" => {
             for id in cluster.running_servers() {
@@ -77,7 +77,7 @@ async fn perform(cluster: &mut Cluster, action: &str, number: u64) {
                         Err(format!("{count} events"))
                     }
                 };
-                Box::pin(cluster.wait(format!("server {id} has all events"), is_complete)).await;
+                cluster.wait(format!("server {id} has all events"), is_complete).await;
             }
         }
         other => panic!("unknown action {other:?}"),
@@ -98,7 +98,7 @@ async fn run(cluster: &mut Cluster, group: &str, mut variables: Variables) {
         match line.trim().split_once(' ') {
             Some(("progress", _)) => {}
             Some((action, number)) => {
-                Box::pin(perform(cluster, action, number.parse().expect("a number"))).await;
+                perform(cluster, action, number.parse().expect("a number")).await;
             }
             None => break,
         }
@@ -111,15 +111,15 @@ async fn run(cluster: &mut Cluster, group: &str, mut variables: Variables) {
 #[test]
 fn events_are_signed_retried_and_sent_only_to_allowed_addresses() {
     in_network_namespace(async || {
-        let mut cluster = Box::pin(start(Spec::default())).await;
-        Box::pin(run(&mut cluster, "Deliveries", Vec::new())).await;
+        let mut cluster = start(Spec::default()).await;
+        run(&mut cluster, "Deliveries", Vec::new()).await;
     });
 }
 
 #[test]
 fn a_tenant_uses_the_event_and_webhook_endpoints() {
     in_network_namespace(async || {
-        let mut cluster = Box::pin(start(Spec::default())).await;
+        let mut cluster = start(Spec::default()).await;
         let image = binaries::find_tool("tools/python.tar").display().to_string();
         Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
         let serve = Serve::start(&cluster, &["--e2b-image", IMAGE]).await;
@@ -131,7 +131,7 @@ fn a_tenant_uses_the_event_and_webhook_endpoints() {
             ("API_URL", PathBuf::from(format!("https://{}", cluster.addresses(1).api))),
             ("TENANT_TOKEN", cluster.token("alice", &[]).into()),
         ]);
-        Box::pin(run(&mut cluster, "E2b", variables)).await;
+        run(&mut cluster, "E2b", variables).await;
     });
 }
 
@@ -144,8 +144,8 @@ mod long {
             // Two busy servers must keep their leader, also on a loaded machine.
             let profile = "slow-disk";
             let spec = Spec { servers: 3, nodes: 0, profile, small_log: true, ..Spec::default() };
-            let mut cluster = Box::pin(start(spec)).await;
-            Box::pin(run(&mut cluster, "Faults", Vec::new())).await;
+            let mut cluster = start(spec).await;
+            run(&mut cluster, "Faults", Vec::new()).await;
         });
     }
 }

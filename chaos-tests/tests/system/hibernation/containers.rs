@@ -114,9 +114,9 @@ async fn all_containers_of_a_pod_hibernate_wake_and_move_or_none() {
     let team = start_team(&cluster).await;
     let ids = check_team(&bossctl).await;
 
-    Box::pin(no_container_is_saved_if_one_cannot_be(&bossctl)).await;
+    no_container_is_saved_if_one_cannot_be(&bossctl).await;
     assert_eq!(check_team(&bossctl).await, ids);
-    Box::pin(no_container_runs_if_one_cannot_be_restored(&cluster, &team)).await;
+    no_container_runs_if_one_cannot_be_restored(&cluster, &team).await;
     assert_eq!(check_team(&bossctl).await, ids);
 
     bossctl.succeed(&["move", "team"]).await;

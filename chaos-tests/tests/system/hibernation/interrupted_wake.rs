@@ -17,7 +17,7 @@ async fn a_pod_that_never_restarts_keeps_its_memory_if_the_agent_dies_during_its
     let Some(mut cluster) = cluster(Spec::default(), |_| ()).await else { return };
     let mut pod = counter("box");
     pod.spec.as_mut().unwrap().restart_policy = "Never".to_owned();
-    let sandbox = Box::pin(start(&cluster.client(1), pod)).await;
+    let sandbox = start(&cluster.client(1), pod).await;
     let mut reading = read(&sandbox).await.unwrap();
     // The launcher dies with the agent, or starts the sandbox while there is none.
     for signal in [Signal::SIGKILL, Signal::SIGCONT] {

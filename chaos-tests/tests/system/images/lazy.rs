@@ -47,7 +47,7 @@ impl Lazy {
     async fn start(config: &str) -> Option<Self> {
         requirements::is_root().then_some(())?;
         let test = Fixture::start(2, RegistryAuth::Anonymous, config).await;
-        Some(Box::pin(Self::prepare(test, LAYERS)).await)
+        Some(Self::prepare(test, LAYERS).await)
     }
 
     async fn prepare(test: Fixture, layers: &str) -> Self {
@@ -208,7 +208,7 @@ pub(crate) async fn check_upgrade(release: &Path) {
     fs::copy(binaries::find("boss-node").unwrap(), &installed).unwrap();
     cluster.use_node_binary(NODE, installed.clone());
     let test = Fixture::bring_up(cluster, RegistryAuth::Anonymous, "").await;
-    let mut lazy = Box::pin(Lazy::prepare(test, LAYERS)).await;
+    let mut lazy = Lazy::prepare(test, LAYERS).await;
     lazy.run("new", json!({})).await;
     let source = format!("tarball:{0}/1.tar:{0}/2.tar", lazy.test.registry.dir().display());
     lazy.test.registry.push(&source, "task:1").await.unwrap();
@@ -244,7 +244,7 @@ mod long {
         let disk = SmallDisk::mount(cluster.node_state_dir(NODE), 80);
         let test = Fixture::bring_up(cluster, RegistryAuth::Anonymous, "").await;
         let layers = LAYERS.replace("0 1 2 3 4 5 6 7", "$(seq 0 69)");
-        Some((disk, Box::pin(Lazy::prepare(test, &layers)).await))
+        Some((disk, Lazy::prepare(test, &layers).await))
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -98,7 +98,7 @@ fn containers_are_suspended_woken_adopted_and_stopped() {
             Box::pin(lost_files_and_memory_are_reported(&cluster, &client)),
             Box::pin(a_process_is_frozen_like_a_container(&cluster, &client)),
         );
-        Box::pin(a_restarted_agent_adopts_frozen_pods(&mut cluster, &web, &paused)).await;
+        a_restarted_agent_adopts_frozen_pods(&mut cluster, &web, &paused).await;
     };
     net::in_new_namespaces(async || Box::pin(run_cases()).await)
         .expect("root can create a network namespace");

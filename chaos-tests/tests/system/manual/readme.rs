@@ -96,7 +96,7 @@ mod long {
         let mut run = RunDir::create().expect("a directory can be created");
         let outcome = net::in_new_namespaces(async || {
             let machines = Machines::create(&run).await.expect("root can create machines");
-            let outcome = Box::pin(run_examples(&machines, &wasm)).await;
+            let outcome = run_examples(&machines, &wasm).await;
             let stopped = shell(&machines, "bossctl dev down").await;
             outcome.and(stopped)
         });

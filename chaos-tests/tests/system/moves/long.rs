@@ -33,7 +33,7 @@ async fn a_counter_never_goes_back_or_runs_twice_whoever_is_killed() {
         return;
     }
     let mut cluster = Cluster::start(Spec { servers: 3, nodes: 2, ..Spec::default() }).await;
-    let checks = Box::pin(move_under_faults(&mut cluster)).await;
+    let checks = move_under_faults(&mut cluster).await;
     assert!(checks[0].verdict.is_valid(), "{:?}", checks[0].verdict);
 }
 

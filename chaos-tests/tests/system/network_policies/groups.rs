@@ -34,8 +34,8 @@ async fn start() -> (Fixture, String) {
 fn with_groups(test: impl AsyncFnOnce(Fixture, String) + Send) {
     if requirements::are_met(&[]) {
         let run = async || {
-            let (fixture, db) = Box::pin(start()).await;
-            Box::pin(test(fixture, db)).await;
+            let (fixture, db) = start().await;
+            test(fixture, db).await;
         };
         net::in_new_namespaces(run).expect("root can create a network namespace");
     }

@@ -27,7 +27,7 @@ impl Pair {
     async fn start() -> Self {
         let placement = Placement::Isolated(Isolation::default());
         let spec = Spec { servers: 1, nodes: 2, placement, ..Spec::default() };
-        let cluster = Box::pin(crate::containers::cluster(spec)).await;
+        let cluster = crate::containers::cluster(spec).await;
         let bossctl = Bossctl::of(&cluster);
         let server = |name: &str, half: &str| SERVER.replace("NAME", name).replace("HALF", half);
         let text = [SERVICE, &server("one", "odd"), &server("two", "even")].join("---\n");
@@ -108,13 +108,13 @@ impl Pair {
 #[test]
 fn with_or_without_wireguard_no_pod_traffic_is_sent_in_the_clear() {
     if requirements::are_met(&[]) {
-        net::in_new_namespaces(async || Box::pin(check_on_and_off()).await)
+        net::in_new_namespaces(async || check_on_and_off().await)
             .expect("root can create a network namespace");
     }
 }
 
 async fn check_on_and_off() {
-    let pair = Box::pin(Pair::start()).await;
+    let pair = Pair::start().await;
     pair.encrypt().await;
     if pair.shell(0, "ip link add probe type wireguard").await.code == 0 {
         pair.wait_for_connection().await;
@@ -139,12 +139,12 @@ mod kvm {
 
     #[test]
     fn encrypted_traffic_outlives_agents_damage_and_key_rotation() {
-        net::in_new_namespaces(async || Box::pin(check_tunnel()).await)
+        net::in_new_namespaces(async || check_tunnel().await)
             .expect("root can create a network namespace");
     }
 
     async fn check_tunnel() {
-        let mut pair = Box::pin(Pair::start()).await;
+        let mut pair = Pair::start().await;
         pair.encrypt().await;
         pair.wait_for_connection().await;
         let large = "busybox head -c 300000 /dev/zero >/etc/large";

@@ -26,7 +26,7 @@ fn server(name: &str, node: &str) -> v1::Pod {
 #[test]
 fn a_full_node_uses_an_added_range_without_disturbing_its_pods() {
     if requirements::are_met(&[]) {
-        net::in_new_namespaces(async || Box::pin(check_added_range()).await).unwrap();
+        net::in_new_namespaces(async || check_added_range().await).unwrap();
     }
 }
 
@@ -68,7 +68,7 @@ async fn check_added_range() {
 #[test]
 fn a_new_pod_on_a_dense_node_is_reachable_without_a_write_of_the_node() {
     if requirements::are_met(&[]) {
-        net::in_new_namespaces(async || Box::pin(check_dense_node()).await).unwrap();
+        net::in_new_namespaces(async || check_dense_node().await).unwrap();
     }
 }
 

@@ -30,12 +30,12 @@ fn pods_are_debugged_and_privileged_ones_see_their_node() {
         let app =
             Sandbox::create(&cluster.client(1), sleeper("app", IMAGE, "node-1")).await.unwrap();
         app.wait_ready(WAIT_TIMEOUT).await.unwrap();
-        Box::pin(ephemeral_containers_run_once(&mut cluster, &clients, &app)).await;
-        Box::pin(the_subresource_grants_nothing_else(&cluster, &clients, &app)).await;
+        ephemeral_containers_run_once(&mut cluster, &clients, &app).await;
+        the_subresource_grants_nothing_else(&cluster, &clients, &app).await;
         // A container that can never start does not keep the pod awake.
         clients.kubectl(&format!("{DEBUG} --image=localhost/none")).await;
         tokio::time::timeout(WAIT_TIMEOUT, app.suspend()).await.unwrap().unwrap();
-        Box::pin(processes_and_mounts_are_shared_with_the_node(&cluster, &clients)).await;
+        processes_and_mounts_are_shared_with_the_node(&cluster, &clients).await;
     };
     net::in_new_namespaces(run).expect("root can create namespaces");
 }

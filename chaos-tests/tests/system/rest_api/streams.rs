@@ -36,11 +36,11 @@ async fn kubectl_and_python_read_logs_run_commands_and_forward_ports() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let run_cases = async {
-        Box::pin(logs_support_their_parameters(&cluster, &clients)).await;
-        Box::pin(commands_keep_their_output_and_exit_code(&cluster, &clients)).await;
-        Box::pin(terminals_work(&cluster, &clients)).await;
-        Box::pin(rejections_have_clear_messages(&clients)).await;
-        Box::pin(many_connections_are_forwarded(&cluster, &clients, port)).await;
+        logs_support_their_parameters(&cluster, &clients).await;
+        commands_keep_their_output_and_exit_code(&cluster, &clients).await;
+        terminals_work(&cluster, &clients).await;
+        rejections_have_clear_messages(&clients).await;
+        many_connections_are_forwarded(&cluster, &clients, port).await;
         let script = super::script("streams.py");
         let reader = cluster.token("reader", &[]);
         clients.python.succeed(&[script, port.to_string(), reader]).await;

@@ -25,8 +25,8 @@ pub(super) fn with_node(test: impl AsyncFnOnce(&Cluster, &Clients) + Send + 'sta
         ..Spec::default()
     };
     net::in_new_namespaces(async move || {
-        let cluster = Box::pin(cluster(spec)).await;
-        Box::pin(test(&cluster, &Clients::for_cluster(&cluster).await)).await;
+        let cluster = cluster(spec).await;
+        test(&cluster, &Clients::for_cluster(&cluster).await).await;
     })
     .expect("root can create a network namespace");
 }

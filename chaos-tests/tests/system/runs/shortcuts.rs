@@ -51,8 +51,7 @@ fn a_port_without_a_host_port_is_published_on_a_free_one() {
         assert!(output.stderr.contains(&format!("80/tcp is published on port {port} of node")));
         assert!(bossctl.succeed(&["ps"]).await.contains(&format!("{port}->80/tcp")));
     };
-    net::in_new_namespaces(async || Box::pin(publish()).await)
-        .expect("root can create a network namespace");
+    net::in_new_namespaces(async || publish().await).expect("root can create a network namespace");
 }
 
 #[tokio::test(flavor = "multi_thread")]

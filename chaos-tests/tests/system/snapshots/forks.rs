@@ -37,7 +37,7 @@ async fn killing_the_client_or_the_leader_leaves_all_forks_or_none() {
         return;
     }
     let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
-    let checks = Box::pin(fork_under_faults(&mut cluster)).await;
+    let checks = fork_under_faults(&mut cluster).await;
     assert!(checks[0].verdict.is_valid(), "{:?}", checks[0].verdict);
 }
 

@@ -56,8 +56,8 @@ async fn a_handle_follows_a_restore_but_not_a_reset() {
     second.remove(Some(0)).await.unwrap();
     assert!(cluster.admin().get::<v1::Pod>("default", "box").await.is_err());
 
-    Box::pin(a_start_failure_is_reported_until_it_is_resolved(&cluster)).await;
-    Box::pin(a_pending_restore_is_exclusive_and_needs_its_snapshot(&cluster, &fork)).await;
+    a_start_failure_is_reported_until_it_is_resolved(&cluster).await;
+    a_pending_restore_is_exclusive_and_needs_its_snapshot(&cluster, &fork).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -88,7 +88,7 @@ fn a_sandbox_continues_with_what_it_had() {
             Box::pin(resolved_addresses_stay_allowed(&cluster)),
         );
     };
-    net::in_new_namespaces(async || Box::pin(run_cases()).await).unwrap();
+    net::in_new_namespaces(async || run_cases().await).unwrap();
 }
 
 async fn a_wake_and_a_move_need_no_deleted_source(cluster: &Cluster) {

@@ -153,13 +153,13 @@ async fn survives_faults(kind: Kind) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_snapshot_survives_corruption_a_drain_and_a_lost_node() {
     if requirements::is_root() {
-        Box::pin(survives_faults(POD)).await;
+        survives_faults(POD).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_storage_snapshot_survives_corruption_a_drain_and_a_lost_node() {
     if requirements::is_root() {
-        Box::pin(survives_faults(CLAIM)).await;
+        survives_faults(CLAIM).await;
     }
 }

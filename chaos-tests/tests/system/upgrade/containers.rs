@@ -42,8 +42,7 @@ fn containers_services_and_volumes_outlive_an_upgrade() {
     if !requirements::are_met(&[]) {
         return;
     }
-    net::in_new_namespaces(async || Box::pin(upgrade()).await)
-        .expect("root can create a network namespace");
+    net::in_new_namespaces(async || upgrade().await).expect("root can create a network namespace");
 }
 
 async fn upgrade() {

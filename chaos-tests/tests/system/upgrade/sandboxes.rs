@@ -19,7 +19,7 @@ fn commands_suspended_sandboxes_and_snapshots_outlive_an_upgrade() {
     if !requirements::are_met(&[]) {
         return;
     }
-    net::in_new_namespaces(async || Box::pin(upgrade()).await).expect("the test runs as root");
+    net::in_new_namespaces(async || upgrade().await).expect("the test runs as root");
 }
 
 async fn upgrade() {
@@ -33,7 +33,7 @@ async fn upgrade() {
     for name in ["busy", "suspended"] {
         old.succeed(&["run", "-di", "--name", name, shell_image::NAME, "cat"]).await;
         old.succeed(&["exec", name, "--", "sh", "-c", &format!("echo {name} > /state")]).await;
-        Box::pin(start_processes(&cluster, &old, name)).await;
+        start_processes(&cluster, &old, name).await;
     }
     old.succeed(&["snapshot", "create", "busy", "saved"]).await;
     old.succeed(&["suspend", "suspended"]).await;
@@ -43,20 +43,20 @@ async fn upgrade() {
     cluster.upgrade_node(0).await;
 
     let new = Bossctl::of(&cluster);
-    Box::pin(finish_processes(&cluster, &new, "busy")).await;
+    finish_processes(&cluster, &new, "busy").await;
     new.succeed(&["resume", "suspended"]).await;
     assert_eq!(new.succeed(&["exec", "suspended", "--", "cat", "/state"]).await, "suspended\n");
-    Box::pin(finish_processes(&cluster, &new, "suspended")).await;
+    finish_processes(&cluster, &new, "suspended").await;
     let from_snapshot = ["run", "--rm", "--from", "saved", "--", "cat", "/state"];
     assert_eq!(new.succeed(&from_snapshot).await, "busy\n");
 
     new.succeed(&["run", "-di", "--name", "newer", shell_image::NAME, "cat"]).await;
-    Box::pin(start_processes(&cluster, &new, "newer")).await;
+    start_processes(&cluster, &new, "newer").await;
     cluster.stop_node(0).await;
     cluster.use_release(&release_dir());
     cluster.start_node(0);
     cluster.wait_for_node(0).await;
-    Box::pin(finish_processes(&cluster, &new, "newer")).await;
+    finish_processes(&cluster, &new, "newer").await;
 }
 
 /// Starts a command and a terminal session, which both wait for input.

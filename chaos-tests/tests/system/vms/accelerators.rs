@@ -116,7 +116,7 @@ mod kvm {
             let bossctl = Bossctl::of(&cluster);
             let booted = wait_for_provider(&cluster, "microvm", |provider| provider.healthy).await;
             assert!(has_kvm(&booted), "{}", booted.reason);
-            assert_eq!(Box::pin(run_first_example(&cluster)).await, "hello\n");
+            assert_eq!(run_first_example(&cluster).await, "hello\n");
 
             let run = ["run", "-d", "--name", "source", "--class", "microvm", "-v", "/data", IMAGE];
             bossctl.succeed(&[&run[..], &["sh", "-c", KEEP_SECRET_SCRIPT]].concat()).await;

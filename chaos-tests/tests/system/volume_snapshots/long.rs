@@ -19,7 +19,7 @@ async fn acknowledged_snapshots_restore_bit_for_bit_after_their_node_is_gone() {
         return;
     }
     let mut cluster = Cluster::start(Spec { servers: 3, nodes: 3, ..Spec::default() }).await;
-    let checks = Box::pin(restore_after_losses(&mut cluster)).await;
+    let checks = restore_after_losses(&mut cluster).await;
     assert!(checks[0].verdict.is_valid(), "{:?}", checks[0].verdict);
 }
 

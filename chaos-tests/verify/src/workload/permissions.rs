@@ -335,9 +335,9 @@ async fn put<T: Resource>(
     id: &v1::RequestId,
 ) -> Result<u64, Status> {
     let written = if exists {
-        Box::pin(api.update_with_id(object, id.clone())).await
+        api.update_with_id(object, id.clone()).await
     } else {
-        Box::pin(api.create_with_id(object, id.clone())).await
+        api.create_with_id(object, id.clone()).await
     };
     Ok(written?.revision.0)
 }

@@ -42,19 +42,19 @@ pub(super) async fn up(args: &ClusterUp, global: &Global) -> Result<Exit, Failur
     }
     identity::check_no_conflicts(args, &machine)?;
     match &token {
-        Some(token) => Box::pin(join::run(args, token, &machine, global)).await?,
+        Some(token) => join::run(args, token, &machine, global).await?,
         None if machine.services().is_empty() => create(args, &machine)?,
         None => {}
     }
     let services = Services::detect(&machine);
     for service in machine.services() {
-        Box::pin(expiry::replace_expired(service, &machine, &services)).await?;
+        expiry::replace_expired(service, &machine, &services).await?;
         if args.restart {
             services.stop(service).await?;
         }
-        Box::pin(ready::start(service, &machine, &services, args.ready_timeout)).await?;
+        ready::start(service, &machine, &services, args.ready_timeout).await?;
     }
-    Box::pin(ready::wait_until_voter(&machine, &services, args.ready_timeout)).await?;
+    ready::wait_until_voter(&machine, &services, args.ready_timeout).await?;
     terminal::print(&summary(&machine, &services));
     doctor::warn_about_problems(&machine).await;
     if provision::exists(&machine.cluster_directory()) {

@@ -44,7 +44,7 @@ pub(super) async fn wait(
         let read = session.client.list(&Query::all(Kind::Namespace)).await;
         read.map_err(|error| Failure::from_client("the local cluster is not responding", &error))?;
         pending_reason.replace("the servers have not raised the apply version".to_owned());
-        Box::pin(wait_for_apply_version(session)).await;
+        wait_for_apply_version(session).await;
         let nodes = cluster.plan().nodes.iter().map(|node| node.name.clone()).collect();
         wait_for_nodes(nodes, session, &pending_reason).await
     };

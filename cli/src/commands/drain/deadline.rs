@@ -70,7 +70,7 @@ pub(super) async fn run(
         if let Ok(Err(failure)) = timeout(until(deadline), Box::pin(evacuation.save())).await {
             terminal::note(&failure.to_string());
         }
-        Box::pin(evacuation.list_losses(end)).await
+        evacuation.list_losses(end).await
     });
     let losses: usize = join_all(evacuations).await.into_iter().sum::<Result<_, Failure>>()?;
     let nodes = args.cordon.nodes.join(", ");
@@ -109,12 +109,7 @@ impl Evacuation<'_> {
         });
         let move_claims = join_all(claims.iter().map(|claim| self.move_claim(claim)));
         tokio::join!(Box::pin(self.evict(&replaceable)), save_pods, move_claims);
-        Box::pin(snapshots::wait(
-            std::slice::from_ref(&self.node),
-            Some(self.deadline),
-            self.session,
-        ))
-        .await
+        snapshots::wait(std::slice::from_ref(&self.node), Some(self.deadline), self.session).await
     }
 
     /// Evicts the pods, and leaves half of the time for their claims.
@@ -129,7 +124,7 @@ impl Evacuation<'_> {
         }
         let evictions = by_grace_period.into_iter().map(|(seconds, pods)| async move {
             let args = args::Drain { grace_period: Some(seconds), ..self.args.clone() };
-            Box::pin(evict::evict_all(&pods, &args, self.deadline, self.session)).await
+            evict::evict_all(&pods, &args, self.deadline, self.session).await
         });
         join_all(evictions).await;
     }
@@ -138,13 +133,13 @@ impl Evacuation<'_> {
     async fn save_pod(&self, pod: &Pod) {
         let key = key_of(pod);
         let sandbox = self.session.sandbox_of(pod);
-        match Box::pin(relocate(&sandbox, &self.session.client)).await {
+        match relocate(&sandbox, &self.session.client).await {
             Ok(outcome) => return terminal::print(&format!("pods/{} {outcome}\n", key.name)),
             Err(error) => self.note(&key, error.to_string()),
         }
         let files = async {
             let name = snapshot_name(&key);
-            match Box::pin(sandbox.snapshot(&name, SnapshotOptions::default())).await {
+            match sandbox.snapshot(&name, SnapshotOptions::default()).await {
                 Ok(_) => self.note(&key, format!("its files are in podsnapshots/{name}")),
                 Err(error) => self.note(&key, format!("no snapshot of its files: {error}")),
             }
@@ -159,7 +154,7 @@ impl Evacuation<'_> {
     }
 
     async fn move_claim(&self, key: &Key) {
-        match Box::pin(self.session.client.move_claim(&key.namespace, &key.name, None)).await {
+        match self.session.client.move_claim(&key.namespace, &key.name, None).await {
             Ok(node) => {
                 terminal::print(&format!("persistentvolumeclaims/{} moved to {node}\n", key.name))
             }
@@ -181,7 +176,7 @@ impl Evacuation<'_> {
         let spec = StorageSnapshotSpec { claim_name: key.name.clone(), ..Default::default() };
         let new =
             StorageSnapshot { metadata: Some(metadata), spec: Some(spec), ..Default::default() };
-        let mut current = Box::pin(snapshots.create(new)).await;
+        let mut current = snapshots.create(new).await;
         let note = loop {
             let status = match current {
                 Ok(snapshot) => snapshot.status.unwrap_or_default(),
@@ -194,7 +189,7 @@ impl Evacuation<'_> {
                 }
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
-            current = Box::pin(snapshots.get(&name)).await;
+            current = snapshots.get(&name).await;
         };
         self.note(&key, note);
     }
@@ -269,8 +264,7 @@ async fn relocate(sandbox: &Sandbox, client: &Client) -> Result<String, sandbox:
             let request = json!({ "resume": true, "timeoutSeconds": RESUME_TIMEOUT_SECONDS });
             let resume = json!({ "spec": { "queue": request } });
             let options = PatchOptions::default();
-            if was_running
-                && let Err(error) = Box::pin(client.patch(sandbox.key(), &resume, &options)).await
+            if was_running && let Err(error) = client.patch(sandbox.key(), &resume, &options).await
             {
                 terminal::note(&format!(
                     "warning: cannot queue {} to resume: {error}",

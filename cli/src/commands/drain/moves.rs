@@ -66,7 +66,7 @@ pub(super) async fn move_pods(
     session: &Session,
 ) -> Result<Remaining, Failure> {
     let moves = stream::iter(pods)
-        .map(|pod| async move { (Box::pin(move_pod(&pod, args, session)).await, pod) })
+        .map(|pod| async move { (move_pod(&pod, args, session).await, pod) })
         .buffer_unordered(CONCURRENT_MOVES_MAX)
         .collect::<Vec<_>>();
     let mut remaining = Remaining::default();
@@ -132,7 +132,7 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
             if decide(pod, args) != Judgement::Delete {
                 return Outcome::Failed;
             }
-            let problem = Box::pin(hibernate_if_inodes_are_in_use(pod, &sandbox)).await;
+            let problem = hibernate_if_inodes_are_in_use(pod, &sandbox).await;
             problem.map_or(Outcome::Failed, |problem| stays(&problem))
         }
     }

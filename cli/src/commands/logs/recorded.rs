@@ -47,7 +47,7 @@ pub(super) async fn fall_back(
                 return print(args, &record, session);
             }
             let args = args::Logs { pod: Some(record.name), ..args.clone() };
-            Box::pin(super::print_current(&args, session)).await
+            super::print_current(&args, session).await
         }
         Ok(record) if record.state == DELETED => {
             let name = clean(&record.name);

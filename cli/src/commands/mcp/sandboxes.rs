@@ -69,7 +69,7 @@ impl<'a> Sandboxes<'a> {
             }
         };
         let sandbox = created.map_err(error_text)?;
-        Box::pin(wait_until_all_ready(std::slice::from_ref(&sandbox))).await?;
+        wait_until_all_ready(std::slice::from_ref(&sandbox)).await?;
         Ok(sandbox)
     }
 
@@ -80,7 +80,7 @@ impl<'a> Sandboxes<'a> {
         let metadata = source.origin().and_then(|pod| pod.metadata.clone()).unwrap_or_default();
         let options = ForkOptions { owners: metadata.owner_references, ..ForkOptions::default() };
         let forks = source.fork_with(count, &options).await.map_err(error_text)?;
-        Box::pin(wait_until_all_ready(&forks)).await?;
+        wait_until_all_ready(&forks).await?;
         Ok(forks)
     }
 

@@ -183,7 +183,7 @@ pub(super) async fn call(
         }
         Tool::CreateSandbox { image, env, keep } => {
             let created = sandboxes.create(image, env.unwrap_or_default(), keep == Some(true));
-            Ok(Box::pin(created).await?.key().name.clone())
+            Ok(created.await?.key().name.clone())
         }
         Tool::ListSandboxes {} => {
             let described = sandboxes.list().await?.into_iter().map(|pod| {
@@ -212,7 +212,7 @@ pub(super) async fn call(
                 result = Box::pin(collect(stream, Duration::MAX)) => result,
                 _ = cancelled => {
                     // If this fails, the timeout kills the command.
-                    let _ = Box::pin(handle.kill()).await;
+                    let _ =          handle.kill() .await;
                     Err("cancelled".to_owned())
                 }
             }
@@ -244,7 +244,7 @@ pub(super) async fn call(
         }
         Tool::ReadFile { sandbox, path, offset, base64 } => {
             let sandbox = sandboxes.get(&sandbox).await?;
-            Box::pin(read(&sandbox, &path, offset.unwrap_or(0), base64 == Some(true))).await
+            read(&sandbox, &path, offset.unwrap_or(0), base64 == Some(true)).await
         }
         Tool::WriteFile { sandbox, path, content, base64 } => {
             let bytes = match base64 {
@@ -260,7 +260,7 @@ pub(super) async fn call(
         Tool::ForkSandbox { sandbox, count } => {
             let count = Some(count.unwrap_or(1)).filter(|count| (1..=FORKS_MAX).contains(count));
             let count = count.ok_or_else(|| format!("count must be between 1 and {FORKS_MAX}"))?;
-            let forks = Box::pin(sandboxes.fork(&sandbox, count)).await?;
+            let forks = sandboxes.fork(&sandbox, count).await?;
             Ok(forks.iter().map(|fork| &*fork.key().name).collect::<Vec<_>>().join("\n"))
         }
         Tool::GetPortUrl { sandbox, port } => {

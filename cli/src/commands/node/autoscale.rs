@@ -124,9 +124,9 @@ impl Autoscaler<'_> {
 
     async fn step(&self, name: String, phase: MemberPhase, join_seconds: u32) -> String {
         let result = match phase {
-            Requested => Box::pin(self.add(&name, join_seconds)).await,
-            Unneeded | Draining => Box::pin(self.drain(&name, phase)).await,
-            Removing => Box::pin(self.remove(&name)).await,
+            Requested => self.add(&name, join_seconds).await,
+            Unneeded | Draining => self.drain(&name, phase).await,
+            Removing => self.remove(&name).await,
             Joining | Ready | Lost => Ok(()),
         };
         if let Err(error) = result {
@@ -172,12 +172,12 @@ impl Autoscaler<'_> {
             member.name == name && MemberPhase::of(member) == Some(phase)
         };
         loop {
-            let mut group = Box::pin(self.groups.get(&self.args.group)).await?;
+            let mut group = self.groups.get(&self.args.group).await?;
             let status = group.status.get_or_insert_default();
             let Some(index) = status.nodes.iter().position(is_match) else { return Ok(false) };
             change(status, index);
             normalize(status);
-            match Box::pin(self.groups.update_status(group)).await {
+            match self.groups.update_status(group).await {
                 Err(Error::Conflict { .. }) => {}
                 updated => return updated.map(|_| true),
             }

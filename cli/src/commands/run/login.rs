@@ -27,7 +27,7 @@ impl PullSecret {
     pub(super) async fn create(pod: &mut Pod, session: &Session) -> Result<Option<Self>, Failure> {
         let spec = pod.spec.get_or_insert_default();
         let image = spec.containers.first().map_or("", |container| &container.image);
-        let image = Box::pin(crate::commands::pod_snapshot::image_to_pull(image, session)).await;
+        let image = crate::commands::pod_snapshot::image_to_pull(image, session).await;
         let Some(image) = image else { return Ok(None) };
         let config = image::registry_credentials(&image).await;
         if config.is_empty() {

@@ -52,7 +52,7 @@ pub(super) async fn run(
         match wait_until_started(claimed).await {
             Err(error) => failure = failure.or(Some(error)),
             Ok(()) if args.detach => terminal::print(&format!("{}\n", claimed.sandbox.key().name)),
-            Ok(()) => return Box::pin(run_command(&claimed.sandbox, args, session)).await,
+            Ok(()) => return run_command(&claimed.sandbox, args, session).await,
         }
     }
     failure.map_or(Ok(Exit::Ok), Err)
@@ -151,7 +151,7 @@ async fn run_command(
     if args.rm {
         signals::delete_on_forced_exit(sandbox);
     }
-    let result = Box::pin(exec::run(command, session)).await;
+    let result = exec::run(command, session).await;
     if args.rm {
         remove(sandbox).await;
     }

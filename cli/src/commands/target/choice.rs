@@ -117,7 +117,7 @@ pub(in crate::commands) async fn for_each(
 ) -> Exit {
     let mut first_failure = None;
     for key in &keys {
-        if let Err(failure) = Box::pin(act(key)).await {
+        if let Err(failure) = act(key).await {
             terminal::note(&failure.to_string());
             first_failure = first_failure.or(Some(failure.exit));
         }

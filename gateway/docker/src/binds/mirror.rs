@@ -96,7 +96,7 @@ impl<'a> Mirror<'a> {
             if self.changed.is_empty() {
                 break;
             }
-            if let Err(failure) = Box::pin(self.round()).await {
+            if let Err(failure) = self.round().await {
                 self.mark_all_changed();
                 return Err(format!("cannot synchronize {}: {failure}", self.bind.target));
             }
@@ -138,7 +138,7 @@ impl<'a> Mirror<'a> {
             }
         }
         let scope = plan::scope(&self.base, &std::mem::take(&mut self.changed));
-        let (local, mut remote) = Box::pin(self.scan(&scope)).await?;
+        let (local, mut remote) = self.scan(&scope).await?;
         if self.bind.is_file && !self.prepare_file(&local, &mut remote) {
             return Ok(());
         }
@@ -154,17 +154,17 @@ impl<'a> Mirror<'a> {
         for path in with(&actions, Action::Record) {
             self.record(path, local.get(path).cloned().zip(remote.get(path).cloned()));
         }
-        Box::pin(self.resolve_conflicts(&actions, &local, &remote)).await?;
-        Box::pin(self.find_renamed(&actions)).await?;
-        Box::pin(self.remove_local(&actions, &local, &remote)).await?;
-        Box::pin(self.remove_remote(&actions)).await?;
+        self.resolve_conflicts(&actions, &local, &remote).await?;
+        self.find_renamed(&actions).await?;
+        self.remove_local(&actions, &local, &remote).await?;
+        self.remove_remote(&actions).await?;
         let downloads = with(&actions, Action::Download);
         let downloads =
             downloads.map(|path| (path.clone(), local.get(path).cloned(), remote[path].clone()));
-        Box::pin(self.download_all(downloads.collect())).await?;
+        self.download_all(downloads.collect()).await?;
         let uploads =
             with(&actions, Action::Upload).map(|path| (path.clone(), local[path].clone()));
-        Box::pin(self.upload(uploads.collect())).await
+        self.upload(uploads.collect()).await
     }
 
     /// A few files that were edited in place keep their inode in the container too.
@@ -307,7 +307,7 @@ impl<'a> Mirror<'a> {
     ) -> Result<(), Failure> {
         let mirror = &*self;
         let download = |(path, here, there): (String, Option<Entry>, Entry)| async move {
-            let result = Box::pin(mirror.download(&path, here, &there)).await;
+            let result = mirror.download(&path, here, &there).await;
             (path, there, result)
         };
         let results: Vec<_> = stream::iter(downloads)
@@ -364,8 +364,7 @@ impl<'a> Mirror<'a> {
         let owned = path.to_owned();
         let (file, version) = self.blocking(move |local| local.open(&owned)).await?;
         let (mut file, mut remaining) = (tokio::fs::File::from_std(file), version.size);
-        let mut reader =
-            Box::pin(self.remote.files().open(&self.remote.path(path), 0, None)).await?;
+        let mut reader = self.remote.files().open(&self.remote.path(path), 0, None).await?;
         while let Some(chunk) = reader.next().await? {
             let mut own = vec![0; chunk.len()];
             if file.read_exact(&mut own).await.is_err() || own != chunk {

@@ -36,7 +36,7 @@ pub(super) struct Remote {
 /// Returns access as root, or as the container's user where policy forbids that.
 pub(super) async fn files_of(sandbox: &Sandbox) -> Result<Files, Error> {
     let files = sandbox.files().user("0");
-    match Box::pin(files.stat(VOLUME_PATH)).await {
+    match files.stat(VOLUME_PATH).await {
         Err(Error::PermissionDenied(_)) => Ok(sandbox.files()),
         result => result.map(|_| files),
     }
@@ -73,7 +73,7 @@ impl Remote {
             }
         }
         let prefix = format!("{}/", self.root);
-        for info in Box::pin(self.files().list(&self.path(top), u32::MAX)).await? {
+        for info in self.files().list(&self.path(top), u32::MAX).await? {
             let path = info.path.strip_prefix(&prefix).filter(|path| is_supported(path));
             tree.extend(path.map(str::to_owned).zip(entry(&info)));
         }
@@ -89,10 +89,10 @@ impl Remote {
     pub(super) async fn upload(&self, local: &Arc<Local>, entries: Tree) -> Result<Base, Failure> {
         // As in a bind mount of Docker, the files keep the IDs of their owner.
         let owner = self.files.clone().user(local.owner()?);
-        match Box::pin(self.unpack(&owner, local, entries.clone())).await {
+        match self.unpack(&owner, local, entries.clone()).await {
             // Policy or a user namespace excludes that user, or a directory belongs to another.
             Err(Failure::Remote(error)) if !error.is_transient() => {
-                Box::pin(self.unpack(&self.files, local, entries)).await
+                self.unpack(&self.files, local, entries).await
             }
             result => result,
         }
@@ -110,7 +110,7 @@ impl Remote {
         let packing = tokio::task::spawn_blocking(move || local.pack(entries, output));
         let chunks =
             ReaderStream::with_capacity(reader, CHUNK_BYTES).map(Result::unwrap_or_default);
-        Box::pin(files.write_archive(&self.root, chunks)).await?;
+        files.write_archive(&self.root, chunks).await?;
         let with_copy = |(path, entry): (String, Entry)| {
             let copy = match &entry {
                 // An archive has whole seconds.
@@ -143,12 +143,11 @@ impl Remote {
     /// Reads the base that the volume holds. It is there so that it is lost with the files, and a
     /// volume without it never makes them look deleted.
     pub(super) async fn load_base(&self) -> Result<Base, Error> {
-        let mut base: Base =
-            match Box::pin(self.files().read(&self.base_path, BASE_BYTES_MAX)).await {
-                Ok(text) => serde_json::from_slice(&text).unwrap_or_default(),
-                Err(Error::FileNotFound(_) | Error::TooLarge { .. }) => Base::new(),
-                Err(error) => return Err(error),
-            };
+        let mut base: Base = match self.files().read(&self.base_path, BASE_BYTES_MAX).await {
+            Ok(text) => serde_json::from_slice(&text).unwrap_or_default(),
+            Err(Error::FileNotFound(_) | Error::TooLarge { .. }) => Base::new(),
+            Err(error) => return Err(error),
+        };
         base.retain(|path, _| is_relative(path));
         Ok(base)
     }
@@ -156,7 +155,7 @@ impl Remote {
     /// Returns the entry of the written file.
     pub(super) async fn save_base(&self, base: &Base) -> Result<Option<Entry>, Error> {
         let text = serde_json::to_vec(base).expect("its keys are strings");
-        Ok(entry(&Box::pin(self.files().write(&self.base_path, text)).await?))
+        Ok(entry(&self.files().write(&self.base_path, text).await?))
     }
 
     pub(super) async fn base_entry(&self) -> Result<Option<Entry>, Error> {
@@ -164,7 +163,7 @@ impl Remote {
     }
 
     async fn stat(&self, absolute: &str) -> Result<Option<Entry>, Error> {
-        match Box::pin(self.files().stat(absolute)).await {
+        match self.files().stat(absolute).await {
             Err(Error::FileNotFound(_) | Error::NotADirectory(_)) => Ok(None),
             info => Ok(entry(&info?)),
         }

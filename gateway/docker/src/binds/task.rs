@@ -67,7 +67,7 @@ pub(super) async fn run(
     let connect =
         async || Ok::<_, Error>(files_of(&container.scheduled_sandbox(engine).await?).await?);
     let files = loop {
-        match Box::pin(connect()).await {
+        match connect().await {
             Ok(files) => break files,
             Err(error) => reply(&mut waiting, &Err(error)),
         }
@@ -96,7 +96,7 @@ pub(super) async fn run(
         last_problem: None,
         failures: 0,
     };
-    Box::pin(task.serve(waiting, requests)).await;
+    task.serve(waiting, requests).await;
 }
 
 fn reply(waiting: &mut Vec<Request>, result: &Result<()>) {
@@ -116,18 +116,17 @@ impl Task<'_> {
             waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
             let is_due = Instant::now() >= poll_at;
             if is_due || !waiting.is_empty() {
-                Box::pin(self.catch_up(waiting.iter().map(|request| request.changes).collect()))
-                    .await;
+                self.catch_up(waiting.iter().map(|request| request.changes).collect()).await;
                 poll_at = Instant::now() + POLL_INTERVAL;
             }
-            let result = Box::pin(self.synchronize()).await;
+            let result = self.synchronize().await;
             if !waiting.is_empty() {
                 reply(&mut waiting, &result);
                 requested_at = Instant::now();
             }
             let is_done = self.is_stopped && requested_at.elapsed() >= IDLE_TIMEOUT;
             if is_due {
-                Box::pin(self.save(is_done)).await;
+                self.save(is_done).await;
             }
             if is_done && is_due {
                 return;

@@ -46,11 +46,11 @@ impl Target {
         let path = format!("/{}", path.trim_start_matches('/'));
         let sandbox = container.scheduled_sandbox(engine).await?;
         let mut files = sandbox.files().user("0");
-        let mut info = Box::pin(files.stat(&path)).await;
+        let mut info = files.stat(&path).await;
         // Docker copies as root. Where policy forbids that, the container's user does it.
         if matches!(info, Err(SandboxError::PermissionDenied(_))) {
             files = sandbox.files();
-            info = Box::pin(files.stat(&path)).await;
+            info = files.stat(&path).await;
         }
         let info = info.map_err(|error| match error {
             SandboxError::FileNotFound(_) => Error::not_found(format!(
@@ -100,7 +100,7 @@ pub(super) async fn get(
     params: Params,
 ) -> Result<Response> {
     let target = Target::find(&engine, &container, &params).await?;
-    let download = Box::pin(target.files.read_archive(&target.path)).await?;
+    let download = target.files.read_archive(&target.path).await?;
     let chunks = stream::try_unfold(download, |mut download| async move {
         let chunk = download.next().await?;
         Ok::<_, Error>(chunk.map(|chunk| (chunk, download)))

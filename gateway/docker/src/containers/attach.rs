@@ -62,7 +62,7 @@ pub(super) async fn attach(
             if params.flag("logs") && container.status() != Status::Created {
                 // Following the log leaves no gap between earlier and new output.
                 let follow = params.flag("stream") && input.is_none() && !container.has_tty();
-                Box::pin(logs::replay(&sandbox, follow, &output)).await?;
+                logs::replay(&sandbox, follow, &output).await?;
                 if follow || !container.status().is_running() {
                     return Ok(());
                 }
@@ -71,7 +71,7 @@ pub(super) async fn attach(
                 return Ok(());
             }
             let mut client = Client { input, keys, sizes, offset: None };
-            match Box::pin(client.relay(&sandbox, &container, &output)).await {
+            match client.relay(&sandbox, &container, &output).await {
                 Err(sandbox::Error::NotFound(_) | sandbox::Error::NotRunning(_)) => Ok(()),
                 result => result.map_err(Error::from),
             }
@@ -106,13 +106,13 @@ impl Client {
         container: &Container,
         output: &Output,
     ) -> Result<(), sandbox::Error> {
-        let mut options = Box::pin(await_run(sandbox, container)).await?;
+        let mut options = await_run(sandbox, container).await?;
         self.offset = options.after;
         let mut failures = 0;
         loop {
             let mut is_detached = false;
             let connection = async {
-                let process = Box::pin(sandbox.attach(options.clone())).await?;
+                let process = sandbox.attach(options.clone()).await?;
                 let stdin = process.input();
                 let input = async {
                     is_detached = copy_input(self.input.as_mut(), &mut self.keys, &stdin).await;
@@ -153,7 +153,7 @@ async fn await_run(
             (Status::of(pod) == Status::Running || has_exited_since(&container.pod, pod))
                 .then_some(())
         };
-        Box::pin(sandbox.watch_until(&container.pod, has_started)).await?;
+        sandbox.watch_until(&container.pod, has_started).await?;
         options.after = Some(0);
         options.size = console_size(&container.config["HostConfig"]["ConsoleSize"]);
     }
@@ -218,7 +218,7 @@ pub(super) async fn resize(
         container.require_running()?;
         if container.has_tty() {
             let options = AttachOptions { size, ..Default::default() };
-            Box::pin(container.sandbox(&engine).attach(options)).await?.attach_info().await?;
+            container.sandbox(&engine).attach(options).await?.attach_info().await?;
         }
     }
     Ok(StatusCode::OK)

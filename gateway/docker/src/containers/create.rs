@@ -24,8 +24,7 @@ pub(super) async fn create(
 ) -> Result<Response> {
     let mut config: Value = request::json(body).await?;
     config::normalize(&mut config)?;
-    let (mut container, chosen_by, warnings) =
-        Box::pin(translate(&engine, &params, config)).await?;
+    let (mut container, chosen_by, warnings) = translate(&engine, &params, config).await?;
     let created = json!({ "Id": container.id, "Warnings": warnings });
     to_completion(
         engine.clone(),
@@ -35,10 +34,8 @@ pub(super) async fn create(
             if params.get("name").is_some() {
                 require_unused(&engine, &container.name).await?;
             }
-            if let Err(error) =
-                Box::pin(configure_and_store(&engine, &mut container, &chosen_by)).await
-            {
-                let _ = Box::pin(mounts::remove_anonymous(&engine, &container)).await;
+            if let Err(error) = configure_and_store(&engine, &mut container, &chosen_by).await {
+                let _ = mounts::remove_anonymous(&engine, &container).await;
                 return Err(suggest_microvm(&engine, &container, error));
             }
             Ok(response::json(StatusCode::CREATED, &created))
@@ -60,7 +57,7 @@ async fn translate(
         Some(name) => parse_name(name)?,
         None => format!("{}{}", sandbox::name_of(reference, engine.clock.random_u64()), &id[..5]),
     };
-    let image = Box::pin(images::resolve(engine, reference, params.get("platform"))).await?;
+    let image = images::resolve(engine, reference, params.get("platform")).await?;
     config::merge(&mut config, &image.config);
     if !is_set(&config["Hostname"]) && config["HostConfig"]["NetworkMode"] != "host" {
         config["Hostname"] = json!(ids::short(&id));
@@ -93,26 +90,26 @@ async fn configure_and_store(
     container: &mut Container,
     chosen_by: &images::ChosenBy,
 ) -> Result<()> {
-    Box::pin(networks::configure(engine, container)).await?;
-    let binds = Box::pin(mounts::configure(engine, container)).await?;
-    Box::pin(ports::configure(engine, container)).await?;
+    networks::configure(engine, container).await?;
+    let binds = mounts::configure(engine, container).await?;
+    ports::configure(engine, container).await?;
     chosen_by.check(engine, container).await?;
-    let sandbox = match Box::pin(store(engine, container)).await {
+    let sandbox = match store(engine, container).await {
         Err(error) if matches!(error.api(), Some(ApiError::AlreadyExists(_))) => {
             // The pod that has the name may be a renamed container, or no container at all.
             require_unused(engine, &container.name).await?;
             container.pod.metadata.get_or_insert_default().name =
                 ids::object_name(&format!("{}-{}", container.name, ids::short(&container.id)));
-            Box::pin(store(engine, container)).await?
+            store(engine, container).await?
         }
         stored => stored?,
     };
     if binds.is_empty() {
         return Ok(());
     }
-    let recorded = binds::record(engine, &Box::pin(sandbox.pod()).await?, &binds);
+    let recorded = binds::record(engine, &sandbox.pod().await?, &binds);
     if recorded.is_err() {
-        Box::pin(sandbox.remove(Some(0))).await?;
+        sandbox.remove(Some(0)).await?;
     }
     recorded
 }
@@ -121,7 +118,7 @@ async fn store(engine: &Engine, container: &Container) -> Result<Sandbox, sandbo
     let mut pod = container.pod.clone();
     let annotations = &mut pod.metadata.get_or_insert_default().annotations;
     annotations.insert(RECORD_ANNOTATION.to_owned(), container.record());
-    Box::pin(Sandbox::create_as(&engine.client, *pod, FIELD_MANAGER)).await
+    Sandbox::create_as(&engine.client, *pod, FIELD_MANAGER).await
 }
 
 fn suggest_microvm(engine: &Engine, container: &Container, mut error: Error) -> Error {
@@ -155,9 +152,9 @@ pub(super) async fn rename(
     let uid = container.pod.metadata.as_ref().map(|metadata| metadata.uid.clone());
     let preconditions = Some(v1::Preconditions { uid, resource_version: None });
     let options = PatchOptions { preconditions, ..Default::default() };
-    Box::pin(engine.client.patch(container.sandbox(&engine).key(), &patch, &options)).await?;
+    engine.client.patch(container.sandbox(&engine).key(), &patch, &options).await?;
     let container = Container::find(&engine, &container.id).await?;
-    Box::pin(networks::renamed(&engine, &container)).await?;
+    networks::renamed(&engine, &container).await?;
     events::container(&engine, &container, "rename", &[("oldName", &format!("/{old}"))]);
     Ok(response::no_content())
 }

@@ -173,7 +173,7 @@ pub(super) async fn start(
             return output.send(Channel::Stdout, format!("{conflict}\r\n").into()).await;
         }
         match instance.launch(&engine, &start).await {
-            Ok(stream) => Box::pin(instance.relay(&engine, stream, input, output)).await,
+            Ok(stream) => instance.relay(&engine, stream, input, output).await,
             Err(error) => output.send(Channel::Stdout, format!("{error}\r\n").into()).await,
         }
         instance.finish(engine).await;
@@ -224,7 +224,7 @@ impl Instance {
         self.report(engine, "exec_start");
         self.synchronize(engine).await;
         let sandbox = self.container.sandbox(engine);
-        let stream = Box::pin(sandbox.start_command(command, options)).await.inspect_err(|_| {
+        let stream = sandbox.start_command(command, options).await.inspect_err(|_| {
             self.phase.send_replace(Phase::Started { pid: 0, exit_code: Some(NOT_STARTED) });
         })?;
         self.update(stream.record());
@@ -311,11 +311,11 @@ impl Instance {
         let mut keys = self.keys.clone();
         while let Some(chunk) = input.recv().await {
             let (bytes, is_detached) = keys.scan(chunk);
-            if Box::pin(handle.write(bytes)).await.is_err() || is_detached {
+            if handle.write(bytes).await.is_err() || is_detached {
                 return is_detached;
             }
         }
-        let _ = Box::pin(handle.close_input()).await;
+        let _ = handle.close_input().await;
         false
     }
 
@@ -329,7 +329,7 @@ impl Instance {
     /// Waits for a command that no client reads any longer, and reports its end.
     async fn finish(self: Arc<Self>, engine: Engine) {
         if self.exit_code().is_none() {
-            match Box::pin(self.handle(&engine).wait()).await {
+            match self.handle(&engine).wait().await {
                 Ok(record) => self.update(&record),
                 Err(_) => self.mark_lost(),
             }
@@ -363,7 +363,7 @@ pub(super) async fn resize(
         return Err(Error::conflict(format!("exec instance {id} has not been started")));
     }
     if instance.config.tty && instance.exit_code().is_none() {
-        Box::pin(instance.handle(&engine).resize(size)).await?;
+        instance.handle(&engine).resize(size).await?;
     }
     Ok(StatusCode::OK)
 }

@@ -58,7 +58,7 @@ async fn run(engine: Engine, container: Container, stop: Option<StopOptions>) ->
             if let Some(options) = stop {
                 container.sandbox(&engine).stop_with(options).await?;
             }
-            let started = Box::pin(start_pod(&engine, &container, &session)).await;
+            let started = start_pod(&engine, &container, &session).await;
             if started.is_err() {
                 ports::release(&engine, &container);
             }
@@ -77,10 +77,10 @@ async fn start_pod(engine: &Engine, container: &Container, session: &Session) ->
             "its bind mounts are those of another machine or user: create the container again",
         ));
     }
-    Box::pin(networks::shared::require_owner(engine, container)).await?;
-    Box::pin(networks::require_free_addresses(engine, container)).await?;
+    networks::shared::require_owner(engine, container).await?;
+    networks::require_free_addresses(engine, container).await?;
     binds::flush(engine, container, Changes::All).await?;
-    Box::pin(ports::publish(engine, container)).await?;
+    ports::publish(engine, container).await?;
     let sandbox = container.sandbox(engine);
     if is_outlived_by_sidecar(&container.pod) {
         sandbox.stop_with(KILL).await?;
@@ -139,7 +139,7 @@ pub(super) async fn kill(
         // A stop also overrides the restart policy.
         stop_pod(&engine, &container, KILL).await?;
     } else {
-        Box::pin(container.sandbox(&engine).signal(signal)).await?;
+        container.sandbox(&engine).signal(signal).await?;
     }
     Ok(response::no_content())
 }

@@ -71,7 +71,7 @@ async fn retain_related(
     }
     let mut image_ids = Vec::new();
     for reference in filters.values("ancestor") {
-        match Box::pin(images::resolve(engine, reference, None)).await {
+        match images::resolve(engine, reference, None).await {
             Err(error) if error.is_not_found() => {}
             image => image_ids.push(image?.id),
         }

@@ -57,7 +57,7 @@ pub(super) async fn logs(
     if container.status() != Status::Created {
         let session = engine.containers.sessions.get(&container.id);
         let reader = session.readers.subscribe();
-        let records = Box::pin(container.sandbox(&engine).all_logs(options)).await?;
+        let records = container.sandbox(&engine).all_logs(options).await?;
         engine.spawn("docker logs", async move {
             let _held = (session, reader);
             output.run(Box::pin(copy(records, selection, &output))).await;
@@ -68,8 +68,8 @@ pub(super) async fn logs(
 
 /// Sends the whole log.
 pub(super) async fn replay(sandbox: &Sandbox, follow: bool, output: &Output) -> Result<()> {
-    let records = Box::pin(sandbox.all_logs(LogOptions { follow, ..Default::default() })).await?;
-    Box::pin(copy(records, Selection::default(), output)).await
+    let records = sandbox.all_logs(LogOptions { follow, ..Default::default() }).await?;
+    copy(records, Selection::default(), output).await
 }
 
 async fn copy(mut records: Logs, selection: Selection, output: &Output) -> Result<()> {

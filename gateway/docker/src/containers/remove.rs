@@ -42,11 +42,11 @@ async fn delete(engine: &Engine, container: &Container, with_volumes: bool) -> R
     if binds::are_used(&container.pod) && container.status() != Status::Created {
         save_binds(engine, container).await;
     }
-    Box::pin(container.sandbox(engine).remove(Some(0))).await?;
+    container.sandbox(engine).remove(Some(0)).await?;
     binds::forget(engine, container);
     ports::release(engine, container);
     if with_volumes {
-        Box::pin(mounts::remove_anonymous(engine, container)).await?;
+        mounts::remove_anonymous(engine, container).await?;
     }
     Ok(())
 }
@@ -104,7 +104,7 @@ pub(super) fn remove_after_exit(engine: &Engine, container: Container) {
     }
     let owned = engine.clone();
     engine.spawn("docker auto-remove", async move {
-        if let Err(error) = Box::pin(auto_remove(&owned, &container)).await
+        if let Err(error) = auto_remove(&owned, &container).await
             && !error.is_not_found()
         {
             owned.warn_about(&container, format_args!("cannot remove it: {error}"));
@@ -118,7 +118,7 @@ async fn auto_remove(engine: &Engine, container: &Container) -> Result<()> {
     let has_exited = |pod: &v1::Pod| Some(Status::of(pod)).filter(|status| !status.is_running());
     loop {
         let pod = Box::new(sandbox.pod().await?);
-        if Box::pin(sandbox.watch_until(&pod, has_exited)).await? == Status::Exited {
+        if sandbox.watch_until(&pod, has_exited).await? == Status::Exited {
             // The output is deleted with the pod.
             session.readers.closed().await;
         }

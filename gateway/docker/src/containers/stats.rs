@@ -62,12 +62,12 @@ impl Sampler {
             current_only: true,
             ..v1::UsageRequest::default()
         };
-        Ok(Box::pin(self.engine.client.usage(request)).await?.pods.pop())
+        Ok(self.engine.client.usage(request).await?.pods.pop())
     }
 
     /// Clients compute the CPU load from two readings: here, the ends of the node's window.
     async fn sample(&self) -> Result<Value> {
-        let pod = Box::pin(self.usage()).await?.unwrap_or_default();
+        let pod = self.usage().await?.unwrap_or_default();
         let usage = pod.usage.unwrap_or_default();
         let totals = pod.totals.unwrap_or_default();
         let total_micros: u64 = pod.containers.iter().map(|one| one.cpu_total_micros).sum();
@@ -136,7 +136,7 @@ pub(super) async fn top(
     if params.get("ps_args").is_some_and(|args| !["-ef", "aux"].contains(&args)) {
         return Err(Error::unsupported("ps_args", "omit them, or run ps with docker exec"));
     }
-    let processes = Box::pin(container.sandbox(&engine).top()).await?;
+    let processes = container.sandbox(&engine).top().await?;
     Ok(response::ok(&json!({
         "Titles": ["UID", "PID", "PPID", "STAT", "RSS", "TIME", "CMD"],
         "Processes": processes.iter().map(row).collect::<Vec<_>>(),

@@ -58,7 +58,7 @@ async fn resize(engine: Engine, container: Container, changes: Value) -> Result<
     let uid = container.pod.metadata.as_ref().map(|metadata| metadata.uid.clone());
     let preconditions = Some(v1::Preconditions { uid, resource_version: None });
     let options = PatchOptions { preconditions, ..Default::default() };
-    Box::pin(engine.client.patch(sandbox.key(), &patch, &options)).await?;
+    engine.client.patch(sandbox.key(), &patch, &options).await?;
     events::container(&engine, &container, "update", &[]);
     Ok(response::ok(&json!({ "Warnings": null })))
 }

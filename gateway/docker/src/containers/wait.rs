@@ -47,7 +47,7 @@ async fn outcome(engine: Engine, container: Container, until_removed: bool) -> V
         code = if !is_done && Status::of(pod).is_running() { KILLED } else { exit_code(pod) };
         is_done.then_some(())
     };
-    let result = Box::pin(container.sandbox(&engine).watch_until(&container.pod, check)).await;
+    let result = container.sandbox(&engine).watch_until(&container.pod, check).await;
     let result = match result {
         Ok(()) => binds::flush(&engine, &container, Changes::All).await,
         Err(error) => Err(error.into()),

@@ -64,7 +64,7 @@ impl Tag {
 
     pub(super) async fn list(engine: &Engine) -> Result<Vec<Self>> {
         let tags = engine.client.api::<v1::ImageTag>(&engine.namespace);
-        Ok(Box::pin(tags.list()).await?.items.into_iter().filter_map(Self::of).collect())
+        Ok(tags.list().await?.items.into_iter().filter_map(Self::of).collect())
     }
 
     pub(super) fn matches(&self, name: &Reference) -> bool {
@@ -96,7 +96,7 @@ impl Image {
     /// Reads the image in a snapshot, without its tags.
     pub(super) async fn in_snapshot(engine: &Engine, name: &str) -> Result<Option<Self>> {
         let snapshots = engine.client.api::<v1::PodSnapshot>(&engine.namespace);
-        Ok(optional(Box::pin(snapshots.get(name)).await)?.and_then(Self::of))
+        Ok(optional(snapshots.get(name).await)?.and_then(Self::of))
     }
 
     /// Lists the images, newest first.
@@ -107,7 +107,7 @@ impl Image {
         }
         let snapshots = engine.client.api::<v1::PodSnapshot>(&engine.namespace);
         let mut by_id = BTreeMap::new();
-        for image in Box::pin(snapshots.list()).await?.items.into_iter().filter_map(Self::of) {
+        for image in snapshots.list().await?.items.into_iter().filter_map(Self::of) {
             let own = tags.remove(&image.metadata.name).unwrap_or_default();
             if image.is_built || !own.is_empty() {
                 by_id.entry(image.id.clone()).or_insert(image).tags.extend(own);
@@ -148,7 +148,7 @@ impl Image {
     async fn named(engine: &Engine, name: &Reference) -> Result<Option<Self>> {
         let tags = engine.client.api::<v1::ImageTag>(&engine.namespace);
         let tag = match builds::tag_name(&name.to_string()) {
-            Some(object) => optional(Box::pin(tags.get(&object)).await)?.and_then(Tag::of),
+            Some(object) => optional(tags.get(&object).await)?.and_then(Tag::of),
             None => Tag::list(engine).await?.into_iter().find(|tag| tag.matches(name)),
         };
         let Some(tag) = tag else { return Ok(None) };
@@ -200,7 +200,7 @@ impl Image {
             spec.snapshot_name == self.metadata.name && spec.pulled == pulled
         };
         loop {
-            let stored = optional(Box::pin(tags.get(&object)).await)?;
+            let stored = optional(tags.get(&object).await)?;
             let is_new = !stored.as_ref().and_then(|old| old.spec.as_ref()).is_some_and(is_current);
             let written = match stored {
                 Some(mut tag) => {
@@ -209,9 +209,9 @@ impl Image {
                         .get_or_insert_default()
                         .annotations
                         .insert(TAGGED_BY.to_owned(), String::new());
-                    Box::pin(tags.update(tag)).await
+                    tags.update(tag).await
                 }
-                None => Box::pin(tags.create(new.clone())).await,
+                None => tags.create(new.clone()).await,
             };
             if !matches!(written, Err(ApiError::Conflict { .. } | ApiError::AlreadyExists(_))) {
                 return Ok(written.map(|_| is_new)?);

@@ -31,7 +31,7 @@ struct Usage {
 impl Usage {
     async fn read(engine: &Engine) -> Result<Self> {
         let api = engine.client.api::<v1::Pod>(&engine.namespace);
-        let pods = Box::pin(api.list()).await?.items;
+        let pods = api.list().await?.items;
         let specs = pods.iter().flat_map(|pod| &pod.spec);
         let snapshots = specs.flat_map(snapshots::used_by).map(str::to_owned).collect();
         Ok(Self { snapshots, containers: pods.into_iter().filter_map(Container::of).collect() })
@@ -95,7 +95,7 @@ pub(super) async fn remove(engine: &Engine, text: &str, params: &Params) -> Resu
 /// Whether another build has just tagged the image, or still may: equal builds share one snapshot.
 async fn may_be_reused(engine: &Engine, image: &Image) -> Result<bool> {
     let builds = engine.client.api::<v1::Build>(&engine.namespace);
-    let builds = Box::pin(builds.list()).await?.items;
+    let builds = builds.list().await?.items;
     let tags = Tag::list(engine).await?;
     Ok(builds.iter().any(|build| Phase::of(build) == Phase::Running)
         || tags.iter().any(|tag| tag.snapshot == image.metadata.name))
@@ -124,7 +124,7 @@ async fn untag(engine: &Engine, image: &Image, tags: &[Tag]) -> Result<Vec<Value
     let mut report = Vec::new();
     for tag in tags {
         let stored = names::stored(&tag.name);
-        optional(Box::pin(engine.client.untag_image(&engine.namespace, &stored)).await)?;
+        optional(engine.client.untag_image(&engine.namespace, &stored).await)?;
         emit(engine, "untag", &image.id, &image.id);
         report.push(json!({ "Untagged": names::familiar(&tag.name) }));
     }
@@ -133,7 +133,7 @@ async fn untag(engine: &Engine, image: &Image, tags: &[Tag]) -> Result<Vec<Value
 
 async fn delete(engine: &Engine, image: &Image) -> Result<Value> {
     let snapshots = engine.client.api::<v1::PodSnapshot>(&engine.namespace);
-    optional(Box::pin(snapshots.delete(&image.metadata.name, &DeleteOptions::default())).await)?;
+    optional(snapshots.delete(&image.metadata.name, &DeleteOptions::default()).await)?;
     emit(engine, "delete", &image.id, &image.id);
     Ok(json!({ "Deleted": image.id }))
 }

@@ -169,7 +169,7 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
     let egress: Option<Vec<_>> =
         egress.map(|list| list.split(',').map(|entry| entry.trim().to_owned()).collect());
     if let Some(owner) = shared::reference(container).map(str::to_owned) {
-        Box::pin(shared::configure(engine, container, &owner)).await?;
+        shared::configure(engine, container, &owner).await?;
         // Admission refuses a list that differs from the owner's.
         let network = container.pod.spec.get_or_insert_default().network.get_or_insert_default();
         network.egress = egress.unwrap_or_default();
@@ -236,13 +236,13 @@ pub(super) async fn update(
             require_free_addresses(engine, &container).await?;
         }
         let pod = (*container.pod).clone().into_object();
-        match Box::pin(engine.client.update_with(pod, &options)).await {
+        match engine.client.update_with(pod, &options).await {
             Err(ApiError::Conflict { .. }) => continue,
             Err(error) => return Err(error.into()),
             Ok(_) => {}
         }
         if container.status().is_running() {
-            Box::pin(container.sandbox(engine).update_network(Default::default())).await?;
+            container.sandbox(engine).update_network(Default::default()).await?;
         }
         return Ok(container);
     }

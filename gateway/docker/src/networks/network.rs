@@ -49,7 +49,7 @@ impl Network {
         let name = &network.name;
         let metadata = annotations::metadata(engine, config_map_name(name), ANNOTATION, &network);
         let config_map = v1::ConfigMap { metadata: Some(metadata), ..Default::default() };
-        Box::pin(api(engine).create(config_map)).await.map_err(|error| match error {
+        api(engine).create(config_map).await.map_err(|error| match error {
             ApiError::AlreadyExists(_) => {
                 Error::conflict(format!("network with name {name} already exists"))
             }
@@ -93,7 +93,7 @@ impl Network {
 
     pub(super) async fn list(engine: &Engine) -> Result<Vec<Self>> {
         let api = api(engine);
-        let stored = Box::pin(api.list_by(&api.query().labels(API_LABEL.0))).await?.items;
+        let stored = api.list_by(&api.query().labels(API_LABEL.0)).await?.items;
         Ok(PREDEFINED
             .into_iter()
             .map(Self::predefined)
@@ -124,7 +124,7 @@ impl Network {
     pub(super) async fn delete(&self, engine: &Engine) -> Result<()> {
         let options =
             DeleteOptions { uid: Some(Uid::new(&*self.metadata.uid)), ..Default::default() };
-        Box::pin(api(engine).delete(&self.metadata.name, &options)).await?;
+        api(engine).delete(&self.metadata.name, &options).await?;
         self.emit(engine, "destroy", None);
         Ok(())
     }

@@ -56,7 +56,7 @@ pub(super) async fn configure(
     let spec = container.pod.spec.get_or_insert_default();
     let network = spec.network.insert(v1::Network { mode: mode.to_owned(), ..Default::default() });
     if mode == HOST {
-        let node = Box::pin(owner.sandbox(engine).pod()).await?.spec.unwrap_or_default().node_name;
+        let node = owner.sandbox(engine).pod().await?.spec.unwrap_or_default().node_name;
         spec.node_selector.insert(crate::local_node::HOSTNAME_LABEL.to_owned(), node);
     } else {
         let direct =

@@ -103,7 +103,7 @@ async fn forward(sandbox: Arc<Sandbox>, port: u16, mut stream: TcpStream) {
 
 async fn relay(sandbox: &Sandbox, port: u16, stream: &mut TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let (from_container, to_container) = Box::pin(sandbox.dial(port)).await?.into_split();
+    let (from_container, to_container) = sandbox.dial(port).await?.into_split();
     let (from_client, to_client) = stream.split();
     let send = async {
         // A server may respond and close before it has read everything.

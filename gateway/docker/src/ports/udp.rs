@@ -79,7 +79,7 @@ async fn relay(
     socket: &Weak<UdpSocket>,
     client: SocketAddr,
 ) -> io::Result<()> {
-    let (reader, mut writer) = Box::pin(sandbox.dial_udp(port)).await?.into_split();
+    let (reader, mut writer) = sandbox.dial_udp(port).await?.into_split();
     let mut replies =
         LengthDelimitedCodec::builder().max_frame_length(DATAGRAM_BYTES_MAX).new_read(reader);
     let used = Notify::new();

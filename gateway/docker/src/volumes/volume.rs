@@ -113,7 +113,7 @@ impl Volume {
                     let volume = Self::of(metadata).filter(|volume| volume.settings.name == *name);
                     return volume.ok_or_else(|| conflict("exists, and is not this Docker volume"));
                 }
-                None => match Box::pin(api(engine).create(settings.claim(engine)?)).await {
+                None => match api(engine).create(settings.claim(engine)?).await {
                     Err(ApiError::AlreadyExists(_)) => {}
                     created => {
                         let metadata = Box::new(created?.metadata.unwrap_or_default());
@@ -132,7 +132,7 @@ impl Volume {
 
     pub(super) async fn list(engine: &Engine) -> Result<Vec<Self>> {
         let api = api(engine);
-        let claims = Box::pin(api.list_by(&api.query().labels(API_LABEL.0))).await?.items;
+        let claims = api.list_by(&api.query().labels(API_LABEL.0)).await?.items;
         Ok(claims.into_iter().filter_map(|claim| Self::of(claim.metadata?)).collect())
     }
 
@@ -143,7 +143,7 @@ impl Volume {
         value: &str,
     ) -> Result<BTreeSet<String>> {
         let api = api(engine);
-        let claims = Box::pin(api.list_by(&api.query().labels(API_LABEL.0))).await?.items;
+        let claims = api.list_by(&api.query().labels(API_LABEL.0)).await?.items;
         let node = |claim: v1::PersistentVolumeClaim| {
             Self::of(claim.metadata?)?.settings.labels.get(label).filter(|own| *own == value)?;
             Some(claim.status?.node_name).filter(|node| !node.is_empty())
@@ -154,7 +154,7 @@ impl Volume {
     pub(crate) async fn delete(&self, engine: &Engine) -> Result<()> {
         let options =
             DeleteOptions { uid: Some(Uid::new(&*self.metadata.uid)), ..Default::default() };
-        Box::pin(api(engine).delete(&self.metadata.name, &options)).await?;
+        api(engine).delete(&self.metadata.name, &options).await?;
         emit(engine, "destroy", &self.settings.name);
         Ok(())
     }
@@ -183,7 +183,7 @@ fn api(engine: &Engine) -> Api<v1::PersistentVolumeClaim> {
 }
 
 async fn read_metadata(engine: &Engine, claim: &str) -> Result<Option<v1::ObjectMeta>> {
-    match Box::pin(api(engine).get(claim)).await {
+    match api(engine).get(claim).await {
         Err(ApiError::NotFound(_)) => Ok(None),
         claim => Ok(claim?.metadata),
     }

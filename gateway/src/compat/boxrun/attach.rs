@@ -106,7 +106,7 @@ async fn run(socket: Socket, shell: Result<(Sandbox, Command), Problem>) {
             () = forward_input(&mut stream, &input) => Ok(None),
         }
     };
-    let final_message = match Box::pin(session).await {
+    let final_message = match session.await {
         Ok(Some(exit)) => exit,
         Ok(None) => return drop(sink.close().await),
         Err(Problem { code, message, .. }) => {

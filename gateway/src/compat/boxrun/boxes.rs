@@ -69,7 +69,7 @@ impl Boxes<'_> {
             request.name.as_ref().map(|name| format!("a box named {name} already exists"));
         let pod =
             request.pod(self.api.settings(), &self.caller.namespace, &random_digits(self.api))?;
-        match (Box::pin(pods::launch(self.api, &self.caller.client, pod)).await, conflict_message) {
+        match (pods::launch(self.api, &self.caller.client, pod).await, conflict_message) {
             (Err(Error::Api(ApiError::AlreadyExists(_))), Some(conflict_message)) => {
                 Err(Problem::new("NAME_ALREADY_EXISTS", conflict_message))
             }
@@ -97,7 +97,7 @@ impl Boxes<'_> {
             timeout_ms.map_or(RUN_SECONDS_DEFAULT, |ms| ms / 1_000) + RUN_GRACE_SECONDS;
         pod.spec.get_or_insert_default().expiry =
             Some(v1::Expiry { after_seconds, ..Default::default() });
-        let launched = Box::pin(pods::launch(self.api, &self.caller.client, pod)).await?;
+        let launched = pods::launch(self.api, &self.caller.client, pod).await?;
         let guard = PodGuard::new(check_running(launched, self.api)?.0, self.api.tasks());
         let output = guard.sandbox.run_command(command, options, OUTPUT_BYTES_MAX).await;
         // Delete the box now, so that it is not listed after the response. On failure, the guard
@@ -133,7 +133,7 @@ impl Boxes<'_> {
     }
 
     pub(super) async fn find_running(&self, text: &str) -> Result<v1::Pod, Problem> {
-        let pod = Box::pin(self.find(text)).await?;
+        let pod = self.find(text).await?;
         match pod::status(&pod) {
             "running" => Ok(pod),
             status => Err(Problem::new(
@@ -167,7 +167,7 @@ impl Boxes<'_> {
     }
 
     pub(super) async fn start(&self, text: &str) -> Result<Value, Problem> {
-        let pod = Box::pin(self.find(text)).await?;
+        let pod = self.find(text).await?;
         let sandbox = match pod::status(&pod) {
             "stopped" => self.sandbox(pod),
             "running" => {
@@ -183,12 +183,12 @@ impl Boxes<'_> {
     }
 
     pub(super) async fn remove(&self, text: &str, is_forced: bool) -> Result<Value, Problem> {
-        let pod = Box::pin(self.find(text)).await?;
+        let pod = self.find(text).await?;
         if pod::status(&pod) == "running" && !is_forced {
             let message = format!("box {text} is running: stop it first, or use force");
             return Err(Problem::new("BOX_ALREADY_RUNNING", message));
         }
-        Box::pin(self.delete(pod)).await?;
+        self.delete(pod).await?;
         Ok(json!({ "ok": true }))
     }
 
@@ -201,7 +201,7 @@ impl Boxes<'_> {
             // A box on a lost node has no stop time, and may come back.
             let is_old = pod::times(&pod).1.is_some_and(|at| unix_ms(&at) <= before_ms);
             if is_old && matches!(pod::status(&pod), "stopped" | "error") {
-                Box::pin(self.delete(pod)).await?;
+                self.delete(pod).await?;
                 removed += 1;
             }
         }

@@ -22,7 +22,7 @@ pub(super) async fn follow(execs: Execs, id: &str) -> Result<Response<Body>, Pro
     let events =
         Box::new(Events { execs, output, partial: Default::default(), seq: 0, is_finished: false });
     let texts = stream::unfold(events, |mut events| async move {
-        let text = Box::pin(events.next()).await?;
+        let text = events.next().await?;
         Some((Ok::<_, Infallible>(text), events))
     });
     let texts =
@@ -57,7 +57,7 @@ impl Events {
                 self.log(1, &format!("[{bytes} bytes of output are no longer kept]\n"))
             }
             Ok(CommandEvent::Finished(record)) => {
-                let exec = Box::pin(self.execs.to_exec(*record)).await;
+                let exec = self.execs.to_exec(*record).await;
                 self.exit(exec.exit_code(), exec.error())
             }
             Err(error) => self.exit(None, Some(error.to_string())),

@@ -42,7 +42,7 @@ pub(super) async fn upload(
 ) -> Result<Value, Problem> {
     let mut parts = Multipart::new(&request.headers, body).map_err(Problem::malformed)?;
     let uploaded = match sandbox {
-        Ok(sandbox) => Box::pin(receive(&sandbox, &mut parts, digits)).await,
+        Ok(sandbox) => receive(&sandbox, &mut parts, digits).await,
         Err(problem) => Err(problem),
     };
     if uploaded.is_err() {
@@ -67,7 +67,7 @@ async fn receive(sandbox: &Sandbox, parts: &mut Multipart, digits: &str) -> Resu
                 "dest" if dest.is_none() => dest = Some(text(parts).await?),
                 "file" if written.is_none() => {
                     let path = dest.clone().unwrap_or_else(|| staging_path.clone());
-                    Box::pin(write(&files, &path, parts)).await?;
+                    write(&files, &path, parts).await?;
                     written = Some(path);
                 }
                 _ => {
@@ -83,7 +83,7 @@ async fn receive(sandbox: &Sandbox, parts: &mut Multipart, digits: &str) -> Resu
         }
         Ok(json!({ "ok": true, "dest": dest }))
     };
-    let uploaded = Box::pin(received).await;
+    let uploaded = received.await;
     if uploaded.is_err() && written.as_ref() == Some(&staging_path) {
         let _ = files.remove(&staging_path, false).await;
     }

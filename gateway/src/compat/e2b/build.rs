@@ -62,7 +62,7 @@ impl Staging {
     async fn launch(&self, call: &RestRequest, pod: v1::Pod) -> Result<(), Error> {
         let mut attempts = 1..LAUNCH_ATTEMPTS_MAX;
         loop {
-            match Box::pin(pods::launch(&call.api, &call.caller.client, pod.clone())).await {
+            match pods::launch(&call.api, &call.caller.client, pod.clone()).await {
                 Err(Error::Api(ApiError::AlreadyExists(_))) => {}
                 launched => return launched.map(drop),
             }
@@ -71,7 +71,7 @@ impl Staging {
                 self.sandbox.wait_started().await?;
                 self.sandbox.files().user("0").stat("/").await.map(drop)
             };
-            match Box::pin(reused).await {
+            match reused.await {
                 // It may have just expired.
                 Err(_) if attempts.next().is_some() => tokio::time::sleep(LAUNCH_RETRY_DELAY).await,
                 result => return result,
@@ -120,8 +120,8 @@ impl Staging {
         let mut upload = ContextUpload::new(&call.caller.client, &call.caller.namespace, &key);
         let mut entries = Vec::new();
         for hash in plan.uploads() {
-            let archive = Box::pin(self.archive(hash)).await?;
-            let digest = Box::pin(upload.add(archive)).await?;
+            let archive = self.archive(hash).await?;
+            let digest = upload.add(archive).await?;
             let path = format!("{hash}/{ARCHIVE_NAME}");
             entries.push(v1::ContextEntry {
                 path: hash.to_owned(),
@@ -130,7 +130,7 @@ impl Staging {
             });
             entries.push(v1::ContextEntry { path, mode: 0o644, digest, ..Default::default() });
         }
-        Ok(Box::pin(upload.finish(entries)).await?)
+        Ok(upload.finish(entries).await?)
     }
 }
 
@@ -215,7 +215,7 @@ pub(super) async fn upload_link(call: &RestRequest, template: &str, hash: &str) 
 pub(super) async fn upload(context: &SandboxRequest, hash: &str, body: Body) -> Reply {
     let files = context.sandbox.files().user("0");
     let chunks = transfer::body_chunks(body);
-    Box::pin(super::upload::write(&context.api, &files, &upload_path(hash)?, None, chunks)).await?;
+    super::upload::write(&context.api, &files, &upload_path(hash)?, None, chunks).await?;
     Ok(body::empty(StatusCode::OK))
 }
 
@@ -225,9 +225,7 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
     let mut published = staging.read().await?;
     let (image, base) = match (&plan.from_image, &plan.from_template) {
         (Some(image), _) if image != "e2bdev/base" => (image.clone(), Template::default()),
-        (_, base) => {
-            Box::pin(templates::resolve(call, base.as_deref().unwrap_or_default())).await?
-        }
+        (_, base) => templates::resolve(call, base.as_deref().unwrap_or_default()).await?,
     };
     let reference =
         image.parse::<Reference>().map_err(|problem| format!("fromImage: {problem}"))?;
@@ -235,15 +233,12 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
     published.template = Template { cpus, memory_mib, ..base };
     let mut dockerfile = plan.dockerfile(&image, &mut published.template)?;
     let mut step_template = step_template(call, &image, &published.template);
-    if Box::pin(allow_all_ids(call, &image, &mut step_template)).await {
+    if allow_all_ids(call, &image, &mut step_template).await {
         dockerfile += &steps::renumber_owners();
     }
     let docker_config = plan.docker_config(reference.registry())?.into();
-    let context = if plan.uploads().is_empty() {
-        None
-    } else {
-        Some(Box::pin(staging.context(call, &plan)).await?)
-    };
+    let context =
+        if plan.uploads().is_empty() { None } else { Some(staging.context(call, &plan).await?) };
     let spec = v1::BuildSpec {
         dockerfile,
         context,
@@ -264,7 +259,7 @@ pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body:
     match Box::pin(Build::start(&call.caller.client, &call.caller.namespace, request)).await {
         Ok(_) | Err(ApiError::AlreadyExists(_)) => {
             // If this fails, the pod expires later.
-            let _ = Box::pin(staging.release()).await;
+            let _ = staging.release().await;
             Ok(body::empty(StatusCode::ACCEPTED))
         }
         Err(error) => Err(error.into()),
@@ -302,7 +297,7 @@ async fn allow_all_ids(
     let original = pod.clone();
     pod.spec.get_or_insert_default().host_users = None;
     // The second request tells this refusal from others, such as a full quota.
-    let is_required = Box::pin(client.create_with(pod.into_object(), &options)).await.is_err()
-        && Box::pin(client.create_with(original.into_object(), &options)).await.is_ok();
+    let is_required = client.create_with(pod.into_object(), &options).await.is_err()
+        && client.create_with(original.into_object(), &options).await.is_ok();
     spec.host_users.take_if(|_| !is_required).is_some()
 }

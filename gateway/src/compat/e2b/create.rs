@@ -136,7 +136,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     request.check()?;
     let metadata = request.metadata.get_or_insert_default();
     request.template_id = image_key::select(call.api.settings(), &request.template_id, metadata)?;
-    let (image, mut template) = Box::pin(templates::resolve(call, &request.template_id)).await?;
+    let (image, mut template) = templates::resolve(call, &request.template_id).await?;
     template.cpus = request.cpu_count.or(template.cpus);
     template.memory_mib = request.memory_mb.or(template.memory_mib);
     template.env.extend(request.env_vars.clone().unwrap_or_default());
@@ -204,12 +204,12 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
         Err(Error::Api(ApiError::AlreadyExists(_))) => {
             let sandbox = sandboxes::find(call, &name).await?.sandbox;
             let pod = sandbox.wait_started().await?;
-            let access = Box::pin(sandboxes::issue_access(call, &sandbox, &record)).await?;
+            let access = sandboxes::issue_access(call, &sandbox, &record).await?;
             (PodGuard::new(sandbox, call.api.tasks()), pod, access)
         }
         Err(error) => return Err(start_failed(error)),
     };
-    Box::pin(legacy::add_user(&guard.sandbox, &pod)).await?;
+    legacy::add_user(&guard.sandbox, &pod).await?;
     start_template(&call.api, &guard.sandbox, &record.template).boxed().await?;
     guard.keep();
     Ok(body::reply(StatusCode::CREATED, &access))
@@ -257,7 +257,7 @@ pub(super) async fn start_template(
 ) -> Result<(), Problem> {
     let Template { defaults, start_command, ready_command, .. } = template;
     let mut defaults = defaults.clone();
-    Box::pin(defaults.look_up_home(sandbox)).await?;
+    defaults.look_up_home(sandbox).await?;
     let shell = |text: &str| {
         defaults.command(["/bin/bash", "-l", "-c", text].map(str::to_owned).into(), "")
     };

@@ -47,7 +47,7 @@ impl SandboxRequest {
         if let Some(user) = requested_user(&parts) {
             defaults.user = user;
         }
-        Box::pin(defaults.look_up_home(&sandbox)).await?;
+        defaults.look_up_home(&sandbox).await?;
         Ok(Self { api, parts, sandbox, defaults })
     }
 

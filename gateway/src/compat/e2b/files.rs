@@ -41,7 +41,7 @@ pub(super) async fn rename(files: &Files, from: &str, to: &str) -> Result<FileIn
     let original = retry(|| files.stat(from)).await?;
     let mut retries = Retries::default();
     loop {
-        let error = match Box::pin(files.rename(from, to)).await {
+        let error = match files.rename(from, to).await {
             Err(error) if matches!(error, Error::ConnectionLost(_)) || retries.has_retried() => {
                 error
             }

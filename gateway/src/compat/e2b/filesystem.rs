@@ -96,7 +96,7 @@ pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> 
         }
         "GetWatcherEvents" => {
             let events = watchers.take_events(context, &request.watcher_id)?;
-            let events = Box::pin(describe(files, events)).await;
+            let events = describe(files, events).await;
             Ok(json!({ "events": events }))
         }
         "RemoveWatcher" => {

@@ -67,7 +67,7 @@ pub(super) async fn call(context: &SandboxRequest, body: Body) -> Reply {
     let path = context.parts.uri.path();
     let request = json!({ "method": method, "path": path, "body": arguments }).to_string();
     drop(arguments);
-    let command = Box::pin(ensure_running(context)).await?;
+    let command = ensure_running(context).await?;
     let output = Box::new(command.follow(u64::MAX).await.map_err(Problem::in_sandbox)?);
     let id = format!("{:016x}", context.api.clock().random_u64());
     let tasks = Some(context.api.tasks().clone());
@@ -112,7 +112,7 @@ async fn ensure_running(context: &SandboxRequest) -> Result<CommandHandle, Probl
     for generation in 0..GENERATIONS_MAX {
         let id = format!("{ID_PREFIX}{generation}");
         let is_used = records.iter().any(|record| record.id == id);
-        if !is_used && Box::pin(start(context, &id)).await? {
+        if !is_used && start(context, &id).await? {
             return Ok(context.sandbox.command(id));
         }
     }

@@ -59,7 +59,7 @@ pub(super) async fn prepare(
             string_data: converted.values,
             ..Default::default()
         };
-        Box::pin(secrets::api(call).create(secret)).await?;
+        secrets::api(call).create(secret).await?;
         record.secret = Some(converted.secret);
     }
     Ok((converted.network, record))
@@ -85,9 +85,9 @@ impl NetworkRecord {
             owners.retain(|owner| Some(owner.name.as_str()) != removed);
             owners.extend(added.iter().filter_map(owner_reference));
             let result = if owners.is_empty() {
-                Box::pin(api.delete(name, &DeleteOptions::default())).await.map(drop)
+                api.delete(name, &DeleteOptions::default()).await.map(drop)
             } else {
-                Box::pin(api.update(secret)).await.map(drop)
+                api.update(secret).await.map(drop)
             };
             if !matches!(result, Err(ApiError::Conflict { .. })) {
                 return result.map_err(Problem::from);
@@ -115,8 +115,8 @@ pub(super) async fn update(call: &RestRequest, id: &str, body: Body) -> Reply {
     if options.allow_public_traffic.is_some() || options.mask_request_host.is_some() {
         return Err(Problem::invalid("allowPublicTraffic and maskRequestHost: cannot change"));
     }
-    let mut found = Box::pin(sandboxes::find(call, id)).await?;
-    let (mut network, record) = Box::pin(prepare(call, &options, Some(&found.sandbox))).await?;
+    let mut found = sandboxes::find(call, id).await?;
+    let (mut network, record) = prepare(call, &options, Some(&found.sandbox)).await?;
     // A running pod cannot get new hosts, so keep those of removed rules for a later update.
     for old in found.pod.spec.iter().flat_map(boss_proto::credentials::of) {
         if network.credentials.iter().all(|new| new.hosts != old.hosts) {
@@ -133,7 +133,7 @@ pub(super) async fn update(call: &RestRequest, id: &str, body: Body) -> Reply {
         proxy: Some(network.proxy),
         annotations: [(RECORD_ANNOTATION.to_owned(), json!(found.record).to_string())].into(),
     };
-    if let Err(error) = Box::pin(found.sandbox.update_network(update)).await {
+    if let Err(error) = found.sandbox.update_network(update).await {
         // After any other error, the pod may refer to the new Secret.
         if matches!(error.api(), Some(ApiError::Invalid { .. } | ApiError::Forbidden(_))) {
             found.record.network.change_owners(call, &[], Some(id)).await?;

@@ -105,7 +105,7 @@ impl Input {
 
 pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> Reply {
     match method {
-        "Start" => Box::pin(start(context, Messages::read_single(body).await?)).await,
+        "Start" => start(context, Messages::read_single(body).await?).await,
         "Connect" => {
             let request: ProcessRequest = Messages::read_single(body).await?;
             let command = find(context, &request.process).await?;
@@ -116,7 +116,7 @@ pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> 
                 running_commands(context).await?.iter().map(list_entry).collect();
             connect::unary(&json!({ "processes": processes }))
         }
-        "StreamInput" => Box::pin(stream_input(context, Messages::new(body))).await,
+        "StreamInput" => stream_input(context, Messages::new(body)).await,
         "SendInput" | "SendSignal" | "CloseStdin" | "Update" => {
             let (request, permit) =
                 body::large_json(body, &context.api.0.e2b.large_requests).await?;

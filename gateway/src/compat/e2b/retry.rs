@@ -37,7 +37,7 @@ impl Retries {
         F: Future<Output = Result<T, Error>>,
     {
         loop {
-            match Box::pin(request()).await {
+            match request().await {
                 Err(error @ Error::ConnectionLost(_)) => self.wait_or_fail(error).await?,
                 result => return result,
             }

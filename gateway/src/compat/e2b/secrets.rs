@@ -128,7 +128,7 @@ pub(super) fn api(call: &RestRequest) -> boss_client::Api<v1::Secret> {
 
 /// Reads a Secret; `None` if it does not exist.
 pub(super) async fn read(call: &RestRequest, name: &str) -> Result<Option<v1::Secret>, Problem> {
-    match Box::pin(api(call).get(name)).await {
+    match api(call).get(name).await {
         Err(ApiError::NotFound(_)) => Ok(None),
         object => Ok(Some(object?)),
     }

@@ -122,7 +122,7 @@ pub(super) async fn resolve(call: &RestRequest, name: &str) -> Result<(String, T
     if DEFAULT_TEMPLATES.contains(&name) {
         return Ok((call.api.settings().e2b_image.clone(), Template::default()));
     }
-    match Box::pin(tags::find(call, name)).await? {
+    match tags::find(call, name).await? {
         Some(found) => Ok((snapshots::image(&found.snapshot), found.published.template)),
         None if id_of(name) == name => Err(not_found(name)),
         None if name == DESKTOP_TEMPLATE => Ok((name.to_owned(), large())),
@@ -207,7 +207,7 @@ pub(super) async fn snapshot(call: &RestRequest, id: &str, body: Body) -> Reply 
         template: Template { env, ..found.record.template },
         build_id: String::new(),
     };
-    let id = Box::pin(publish(call, &found.sandbox, &published)).await?;
+    let id = publish(call, &found.sandbox, &published).await?;
     Ok(body::reply(StatusCode::CREATED, &json!({ "snapshotID": id, "names": published.names })))
 }
 
@@ -231,7 +231,7 @@ pub(super) async fn list_snapshots(call: &RestRequest) -> Reply {
 pub(super) async fn alias(call: &RestRequest, name: &str) -> Reply {
     if !DEFAULT_TEMPLATES.contains(&name)
         && list_templates(call, label_of(name)).await?.is_empty()
-        && Box::pin(tags::built(call, name)).await?.is_empty()
+        && tags::built(call, name).await?.is_empty()
     {
         return Err(not_found(name));
     }
@@ -240,13 +240,13 @@ pub(super) async fn alias(call: &RestRequest, name: &str) -> Reply {
 
 /// Deletes a template. Running sandboxes keep their files.
 pub(super) async fn delete(call: &RestRequest, name: &str) -> Reply {
-    let built = Box::pin(tags::built(call, name)).await?;
+    let built = tags::built(call, name).await?;
     for version in &built {
         tags::untag(call, &version.name).await?;
     }
     let all = list_templates(call, label_of(name)).await?;
     let api = call.caller.client.api::<v1::PodSnapshot>(&*call.caller.namespace);
-    let tagged = Box::pin(tags::tagged_snapshots(call)).await?;
+    let tagged = tags::tagged_snapshots(call).await?;
     for stored in &all {
         // Another tag keeps the files, unless the caller names the snapshot by its id.
         if tagged.contains(&stored.metadata.name) && stored.metadata.name != name {

@@ -75,11 +75,11 @@ pub(super) async fn upload(context: &SandboxRequest, body: Body) -> Reply {
                 Ok::<_, Problem>(parts.chunk().await?.map(|bytes| (bytes, parts)))
             });
             let chunks = chunks.boxed();
-            written.push(Box::pin(write(&context.api, &files, &path, None, chunks)).await?);
+            written.push(write(&context.api, &files, &path, None, chunks).await?);
         }
     } else {
         let path = context.defaults.resolve(&path.ok_or_else(missing)?);
-        written.push(Box::pin(write(&context.api, &files, &path, None, chunks)).await?);
+        written.push(write(&context.api, &files, &path, None, chunks).await?);
     }
     if has_metadata && written.iter().any(|info| info.attributes.is_empty()) {
         let message = "metadata: the file was written without it; upgrade the sandbox's node";

@@ -34,7 +34,7 @@ pub(super) async fn write(
     loop {
         let length_before = spool.length;
         let writer = retries.run(|| files.create(path, mode)).await.map_err(Problem::in_sandbox)?;
-        let error = match Box::pin(send(writer, &mut spool, &mut chunks)).await {
+        let error = match send(writer, &mut spool, &mut chunks).await {
             Ok(info) => return Ok(info),
             Err(SendError::Sandbox(error)) if !spool.is_discarded => error,
             Err(SendError::Sandbox(error)) => return Err(Problem::in_sandbox(error)),

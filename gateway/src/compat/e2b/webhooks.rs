@@ -132,7 +132,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     };
     let secret = configuration.apply(&mut webhook)?.unwrap_or_default();
     let webhook = api(call).create(webhook).await?;
-    if let Err(error) = Box::pin(store_secret(call, &webhook, secret)).await {
+    if let Err(error) = store_secret(call, &webhook, secret).await {
         api(call).delete(&id, &DeleteOptions::default()).await?;
         return Err(error.into());
     }
@@ -156,7 +156,7 @@ pub(super) async fn update(call: &RestRequest, id: &str, body: Body) -> Reply {
     webhook.metadata.get_or_insert_default().resource_version = 0;
     let webhook = api(call).update(webhook).await?;
     if let Some(secret) = secret {
-        Box::pin(store_secret(call, &webhook, secret)).await?;
+        store_secret(call, &webhook, secret).await?;
     }
     Ok(body::reply(StatusCode::OK, &detail(webhook)))
 }

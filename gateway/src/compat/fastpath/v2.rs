@@ -41,7 +41,7 @@ pub(crate) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
 
 async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcError> {
     let (parts, body) = request.into_parts();
-    let caller = Box::pin(api.authenticate(&parts)).await?;
+    let caller = api.authenticate(&parts).await?;
     Ok(match parts.uri.path().rsplit('/').next().unwrap_or_default() {
         "CreateSandbox" => {
             let pod = Box::pin(create::create(api, caller, wire::read(body).await?)).await?;
@@ -52,30 +52,26 @@ async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcE
             let sandboxes = Sandboxes::new(caller, &namespace);
             wire::reply(&status::sandbox(&find(&sandboxes, &sandbox_name).await?))
         }
-        "DeleteSandbox" => wire::reply(&Box::pin(delete(caller, wire::read(body).await?)).await?),
-        "ListSandboxes" => wire::reply(&Box::pin(list(caller, wire::read(body).await?)).await?),
-        "UpdateSandbox" => {
-            wire::reply(&Box::pin(update(api, caller, wire::read(body).await?)).await?)
-        }
+        "DeleteSandbox" => wire::reply(&delete(caller, wire::read(body).await?).await?),
+        "ListSandboxes" => wire::reply(&list(caller, wire::read(body).await?).await?),
+        "UpdateSandbox" => wire::reply(&update(api, caller, wire::read(body).await?).await?),
         "GetSandboxDiagnostics" => {
-            wire::reply(&Box::pin(diagnostics(caller, wire::read(body).await?)).await?)
+            wire::reply(&diagnostics(caller, wire::read(body).await?).await?)
         }
-        "WaitSandboxReady" => {
-            wire::reply(&Box::pin(endpoints::wait(caller, wire::read(body).await?)).await?)
-        }
+        "WaitSandboxReady" => wire::reply(&endpoints::wait(caller, wire::read(body).await?).await?),
         "ResolveEndpoint" => {
-            wire::reply(&Box::pin(endpoints::resolve(caller, wire::read(body).await?)).await?)
+            wire::reply(&endpoints::resolve(caller, wire::read(body).await?).await?)
         }
         "GetPool" => {
             let NamespacedName { namespace, name } = wire::read(body).await?;
             request::check_name("pool_name", &name)?;
             let pools = Sandboxes::new(caller, &namespace).pools();
-            wire::reply(&status::pool(Box::pin(pools.get(&name)).await?))
+            wire::reply(&status::pool(pools.get(&name).await?))
         }
         "ListPools" => {
             let NamespacedName { namespace, .. } = wire::read(body).await?;
             let pools = Sandboxes::new(caller, &namespace).pools();
-            let pools = Box::pin(pools.list()).await?.items;
+            let pools = pools.list().await?.items;
             wire::reply(&ListPoolsResponse { items: pools.into_iter().map(status::pool).collect() })
         }
         _ => {
@@ -87,7 +83,7 @@ async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcE
 
 async fn find(sandboxes: &Sandboxes, name: &str) -> Result<v1::Pod, GrpcError> {
     request::check_name("sandbox_name", name)?;
-    Box::pin(sandboxes.find(name)).await
+    sandboxes.find(name).await
 }
 
 /// Deletes a sandbox. Unlike in v1, a missing one is not an error.
@@ -145,7 +141,7 @@ async fn update(
         patch["metadata"]["labels"] = json!(labels);
         sandboxes.patch(pod, &patch).await
     };
-    match Box::pin(write).await {
+    match write.await {
         Ok(pod) => {
             let sandbox = Some(status::sandbox(&pod));
             Ok(UpdateResponse { success: true, message: "updated".to_owned(), sandbox })

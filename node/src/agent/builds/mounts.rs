@@ -33,7 +33,7 @@ impl Builds {
     ) -> Result<(), runtime::Error> {
         let step = pod.metadata.as_ref().and_then(|meta| meta.annotations.get(STEP_ANNOTATION));
         let Some(step) = step.filter(|_| spec.container == STEP_CONTAINER) else { return Ok(()) };
-        let prepared = Box::pin(self.prepare_step(step, spec, values)).await;
+        let prepared = self.prepare_step(step, spec, values).await;
         prepared.map_err(|error| runtime::Error::sandbox(Reason::InvalidSpec, error.to_string()))
     }
 
@@ -54,7 +54,7 @@ impl Builds {
                     spec.args = args.iter().map(|arg| escape(arg)).collect();
                 }
                 for mount in &run.mounts {
-                    Box::pin(self.fill(&spec.namespace, mount, container)).await?;
+                    self.fill(&spec.namespace, mount, container).await?;
                 }
                 secrets = secret_values(run, container, values)?;
                 caches = self.add_caches(&spec.namespace, run, container)?;

@@ -43,7 +43,7 @@ impl Builds {
         namespace: &str,
         call: &v1::BaseImageCall,
     ) -> Result<(v1::ImageContent, Option<v1::PulledImage>), Error> {
-        let image = Box::pin(self.base_image(namespace, call)).await?;
+        let image = self.base_image(namespace, call).await?;
         let content = v1::ImageContent {
             digest: image.digest.to_string(),
             config: serde_json::json!({ "config": OciConfig::from(image.config.clone()) })
@@ -77,16 +77,16 @@ impl Builds {
             if !call.pod_uid.is_empty() {
                 return Err(Error::Other(NO_FILES));
             }
-            let step = Box::pin(self.gather(namespace, namespace_uid, call, operation)).await?;
-            return Ok(Box::pin(self.images.build_step(step)).await?);
+            let step = self.gather(namespace, namespace_uid, call, operation).await?;
+            return Ok(self.images.build_step(step).await?);
         };
         let exported = self.exported_layer(namespace, &sandbox).await?;
         let content = if let Some(Operation::Run(_)) = operation {
-            Box::pin(self.capture(call, &sandbox, exported)).await?
+            self.capture(call, &sandbox, exported).await?
         } else {
-            let mut step = Box::pin(self.gather(namespace, namespace_uid, call, operation)).await?;
+            let mut step = self.gather(namespace, namespace_uid, call, operation).await?;
             step.downloads = self.downloads(&sandbox, exported);
-            Box::pin(self.images.build_step(step)).await?
+            self.images.build_step(step).await?
         };
         self.remove_export(namespace, &sandbox).await;
         Ok(content)
@@ -120,8 +120,8 @@ impl Builds {
         credentials: &[Credentials],
     ) -> Result<ImageGuard, Error> {
         let fetch = async {
-            let source = Box::pin(self.fetcher.resolve(namespace, image)).await?;
-            Box::pin(self.fetcher.fetch_snapshot(&source, credentials)).await
+            let source = self.fetcher.resolve(namespace, image).await?;
+            self.fetcher.fetch_snapshot(&source, credentials).await
         };
         require_layers(fetch.await.map_err(Error::InputUnavailable)?)
     }
@@ -134,7 +134,7 @@ impl Builds {
         operation: Option<Operation>,
     ) -> Result<Step, Error> {
         let parent = match &call.action {
-            Some(Action::Base(base)) => Some(Box::pin(self.base_image(namespace, base)).await?),
+            Some(Action::Base(base)) => Some(self.base_image(namespace, base).await?),
             _ if call.parent.is_empty() => None,
             _ => Some(self.input(namespace, call, &call.parent).await?),
         };
@@ -175,10 +175,10 @@ impl Builds {
     ) -> Result<ImageGuard, Error> {
         let local = call.input_uids.get(image).and_then(|uid| self.images.snapshot(uid));
         let Some((guard, content)) = local else {
-            return Box::pin(self.fetch_snapshot(namespace, image, &[])).await;
+            return self.fetch_snapshot(namespace, image, &[]).await;
         };
         check_architecture(&content)?;
-        Box::pin(self.images.check_base(&content, &[])).await?;
+        self.images.check_base(&content, &[]).await?;
         require_layers(guard)
     }
 
@@ -192,9 +192,9 @@ impl Builds {
             configs.map(|config| Credentials::parse(config)).collect();
         let credentials = credentials.map_err(artifacts::Error::from)?;
         let image = if snapshots::name_of(&call.image).is_some() {
-            Box::pin(self.fetch_snapshot(namespace, &call.image, &credentials)).await?
+            self.fetch_snapshot(namespace, &call.image, &credentials).await?
         } else {
-            Box::pin(self.pull(namespace, call, &credentials)).await?
+            self.pull(namespace, call, &credentials).await?
         };
         if call.digest.is_empty() || call.digest == image.digest.as_str() {
             return Ok(image);
@@ -226,8 +226,8 @@ impl Builds {
         if pulled.is_ok() || (always_pull && !call.keep_imported) || self.images.has(&name) {
             return pulled;
         }
-        match Box::pin(self.fetcher.resolve(namespace, &name.to_string())).await {
-            Ok(source) => Box::pin(self.fetcher.fetch_imported(&name, &source)).await,
+        match self.fetcher.resolve(namespace, &name.to_string()).await {
+            Ok(source) => self.fetcher.fetch_imported(&name, &source).await,
             Err(_) => pulled,
         }
     }
@@ -260,7 +260,7 @@ impl Builds {
             container: v1::Container::default(),
             start_time_variables: Vec::new(),
         };
-        Ok(Box::pin(capture.complete(origin)).await?)
+        Ok(capture.complete(origin).await?)
     }
 
     fn image_and_mounts(&self, sandbox: &Sandbox) -> Option<(ImageGuard, Vec<PathBuf>)> {

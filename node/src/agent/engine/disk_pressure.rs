@@ -50,7 +50,7 @@ impl DiskPressure {
         let watch =
             Self { state_dir, claims, index, evictor: engine.evictor(), evicted: BTreeSet::new() };
         tasks.spawn("disk pressure", OnExit::Log, async move {
-            Box::pin(token.run_until_cancelled(watch.run())).await;
+            token.run_until_cancelled(watch.run()).await;
         });
     }
 

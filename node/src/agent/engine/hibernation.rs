@@ -197,7 +197,7 @@ impl Engine {
         self.sandbox_tasks.spawn("hibernate", async move {
             let _guard = lock.await;
             let save = async {
-                Box::pin(quota.check(&*runtime, &ids)).await?;
+                quota.check(&*runtime, &ids).await?;
                 let saved = match &ids[..] {
                     [id] => runtime.hibernate(id).await,
                     ids => runtime.hibernate_pod(ids).await,

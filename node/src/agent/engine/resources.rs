@@ -139,7 +139,7 @@ impl PodResources {
         let links = self.service_links(spec, container)?;
         let network = self.network(spec, container).await?;
         if network.is_some() {
-            Box::pin(self.allow_resolved(runtime, spec, image.as_ref())).await;
+            self.allow_resolved(runtime, spec, image.as_ref()).await;
         }
         timer.finish("network");
         let etc_files = etc_files::build(&spec.namespace, container, network.as_ref());

@@ -182,8 +182,8 @@ impl Task {
         if self.cancel.is_cancelled() || response.is_closed() || self.is_for_other_container() {
             return;
         }
-        match Box::pin(self.create_files()).await {
-            Ok(()) if is_vm(&*self.runtime) => Box::pin(self.serve_from_vm(response)).await,
+        match self.create_files().await {
+            Ok(()) if is_vm(&*self.runtime) => self.serve_from_vm(response).await,
             created => {
                 let sandbox = self.sandbox(self.spec.id.attempt);
                 let access = created.map(|()| FileAccess { sandbox, _file_server: None });
@@ -209,10 +209,10 @@ impl Task {
             // Files from another node still need their image and their volumes.
             let is_import = self.runtime.description().dir(id).is_some_and(|dir| is_imported(&dir));
             let needs_root = is_import && !is_vm(&*self.runtime);
-            return if needs_root { Box::pin(self.prepare(id)).await } else { Ok(()) };
+            return if needs_root { self.prepare(id).await } else { Ok(()) };
         }
         discard(&*self.runtime, id).await?;
-        Box::pin(self.prepare(id)).await?;
+        self.prepare(id).await?;
         if !is_vm(&*self.runtime) {
             // A start creates the working directory and the mount points, and populates the volumes.
             self.runtime.start(id, &Values::default()).await?;
@@ -229,7 +229,7 @@ impl Task {
         let id = sandbox.id.clone();
         let access = FileAccess { sandbox, _file_server: Some(self.cancel.clone().drop_guard()) };
         let started = async {
-            Box::pin(self.prepare(&id)).await?;
+            self.prepare(&id).await?;
             self.runtime.start(&id, &Values::default()).await
         };
         let result = started.await.map(|_| access);

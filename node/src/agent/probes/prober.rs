@@ -40,7 +40,7 @@ pub(super) async fn run(
     // Box these large futures, or the probe task of every container would reserve space for them.
     let running = async {
         match action {
-            Action::Exec(command) => Box::pin(exec(&*target.guest, command)).await,
+            Action::Exec(command) => exec(&*target.guest, command).await,
             Action::Get(get) => {
                 let (stream, peer) = connect(target, &get.port).await?;
                 Box::pin(http::check(stream, peer, get, &*target.guest)).await

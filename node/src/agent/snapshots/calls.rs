@@ -64,7 +64,7 @@ pub(in crate::agent) async fn serve(
                 response.content = Some(images.describe(&name).await?);
             }
             Some(Body::Send(call)) => outgoing = Some(images.open_outgoing(&call).await?),
-            Some(Body::Prepare(call)) => response = Box::pin(prepare(call, images)).await,
+            Some(Body::Prepare(call)) => response = prepare(call, images).await,
             Some(Body::Architectures(call)) => {
                 let configs = call.docker_configs.iter();
                 let logins: Vec<_> = configs.flat_map(|text| Credentials::parse(text)).collect();
@@ -80,7 +80,7 @@ pub(in crate::agent) async fn serve(
         }
         Ok::<(), CallError>(())
     };
-    let result = Box::pin(handling).await;
+    let result = handling.await;
     if let Err(failure) = result {
         "NodeError".clone_into(&mut response.reason);
         response.message = failure.to_string();
@@ -108,7 +108,7 @@ async fn capture_uninterruptibly(
     let fetcher = fetcher.clone();
     let index = index.clone();
     tasks.spawn("snapshot", OnExit::Log, async move {
-        let _ = sender.send(Box::pin(capture(call, &fetcher, &index)).await);
+        let _ = sender.send(capture(call, &fetcher, &index).await);
     });
     result.await.unwrap_or(Err(CallError::Other("the agent has stopped: try again")))
 }
@@ -147,7 +147,7 @@ async fn capture(
     let mut capture = images.begin_capture(bytes.ok().flatten().unwrap_or(0), bytes_max).await?;
     let cancellation = capture.cancellation();
     let cancelling = async {
-        Box::pin(fetcher.wait_until_deleted(&snapshot_uid)).await;
+        fetcher.wait_until_deleted(&snapshot_uid).await;
         cancellation.cancel();
         // Let the provider finish, so that it resumes the sandbox.
         std::future::pending().await
@@ -212,7 +212,7 @@ async fn prepare(call: v1::PrepareCall, images: &Images) -> v1::SnapshotAnswer {
             "only an agent that runs as root indexes images".to_owned(),
         );
     }
-    match Box::pin(images.prepare(call)).await {
+    match images.prepare(call).await {
         Ok(image) => v1::SnapshotAnswer { image: Some(image), ..Default::default() },
         Err(
             error @ (artifacts::Error::DiskFull(_)

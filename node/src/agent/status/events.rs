@@ -150,11 +150,11 @@ impl Writer {
             let namespaces: Vec<String> =
                 batch.iter().map(|event| event_namespace(event).to_owned()).collect();
             let mut events = std::mem::take(&mut batch);
-            Box::pin(self.add_node_uid(&mut events)).await;
+            self.add_node_uid(&mut events).await;
             let results = if is_burst && events.len() > 1 {
-                Box::pin(self.write_batch(events)).await
+                self.write_batch(events).await
             } else {
-                Box::pin(self.write_each(events)).await
+                self.write_each(events).await
             };
             for (namespace, result) in namespaces.into_iter().zip(results) {
                 let Err(error) = result else { continue };

@@ -88,16 +88,15 @@ impl StorageSnapshots {
         let mut response = StorageAnswer::default();
         match call.body {
             Some(Body::Capture(call)) => {
-                response.captured = Some(Box::pin(self.capture(&uid, call, index, output)).await?);
+                response.captured = Some(self.capture(&uid, call, index, output).await?);
             }
             Some(Body::SendChanges(call)) => {
-                response.captured =
-                    Some(Box::pin(self.send_changes(&uid, call, index, output)).await?);
+                response.captured = Some(self.send_changes(&uid, call, index, output).await?);
             }
             Some(Body::ReceiveChanges(call)) => {
                 self.receive_changes(uid, call, input, output).await?
             }
-            Some(Body::Store(name)) => Box::pin(self.fetch_copy(&uid, name)).await?,
+            Some(Body::Store(name)) => self.fetch_copy(&uid, name).await?,
             Some(Body::Read(name)) => {
                 let id = name.parse()?;
                 let blob =
@@ -113,7 +112,7 @@ impl StorageSnapshots {
                 response.uids =
                     self.run_blocking(move |store| Ok(store.verify(list.uids)?)).await?;
             }
-            Some(Body::Review(_)) => Box::pin(self.review()).await?,
+            Some(Body::Review(_)) => self.review().await?,
             None => {
                 return Err(Error::unavailable(
                     "the agent does not support this request: upgrade it",

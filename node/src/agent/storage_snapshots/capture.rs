@@ -106,7 +106,7 @@ impl StorageSnapshots {
         if let Some(captured) = earlier.filter(|_| !call.to_bucket) {
             return Ok(captured);
         }
-        let result = Box::pin(self.capture_into(&locked, call, index, output)).await;
+        let result = self.capture_into(&locked, call, index, output).await;
         if result.is_err() {
             // The blobs may be what has filled the disk.
             let remove = |store: &SnapshotStore, dir: &Path| {
@@ -156,7 +156,7 @@ impl StorageSnapshots {
             upload.is_deferring = true;
         }
         let ((capture, mut sink), captured_at_ms) =
-            Box::pin(self.scan_paused(locked, &source, index, progress)).await?;
+            self.scan_paused(locked, &source, index, progress).await?;
         self.check_source(&source, index)?;
         let uploaded_pod = (to_bucket && memory).then(|| source.uid.to_string());
         let uploaded_claim = (to_bucket && source.export.is_none()).then(|| source.uid.to_string());

@@ -68,7 +68,7 @@ impl StorageSnapshots {
     /// Creates `dir` with the files of a snapshot, atomically and durably: one subdirectory for
     /// each of its roots. Does nothing if `dir` exists.
     pub async fn restore(&self, namespace: &str, name: &str, dir: &Path) -> Result<(), Error> {
-        Box::pin(self.restore_if(namespace, name, None, dir)).await
+        self.restore_if(namespace, name, None, dir).await
     }
 
     /// Like [`Self::restore`], but fails unless the snapshot has the given uid.
@@ -91,7 +91,7 @@ impl StorageSnapshots {
         let locked = self.open(remote.uid()).await?;
         let mut discarded = Vec::new();
         loop {
-            match Box::pin(self.restore_stored(&locked, &remote, dir)).await {
+            match self.restore_stored(&locked, &remote, dir).await {
                 // The local copy of a blob was corrupt. Another node, or the bucket, may have it.
                 Err(Error::Files(boss_chunks::Error::Damaged(id))) if !discarded.contains(&id) => {
                     self.run_blocking(move |store| Ok(store.discard(id)?)).await?;

@@ -22,7 +22,7 @@ impl StorageSnapshots {
         let token = self.tasks.token();
         let reviews = async move {
             loop {
-                let result = Box::pin(snapshots.review()).await;
+                let result = snapshots.review().await;
                 if let Err(error) = &result {
                     tracing::warn!(%error, "cannot remove deleted StorageSnapshots");
                 }

@@ -97,7 +97,7 @@ async fn pull(
             guard = &mut pulling => {
                 let guard = guard?;
                 // A pull is requested so that later pods need no other machine.
-                Box::pin(images.complete_image(&guard)).await?;
+                         images.complete_image(&guard) .await?;
                 return Ok(pull_response(Pulled::Image(to_proto(&guard))));
             }
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {}

@@ -108,7 +108,7 @@ impl DialRequest {
             if start.purpose != Tunnel::NAME {
                 return Err(super::Error::UnknownPurpose(start.purpose));
             }
-            Box::pin(tunnel::run(self.context, channels)).await;
+            tunnel::run(self.context, channels).await;
             Ok(())
         };
         let mut forwarding = std::pin::pin!(forward_input(incoming, sender));

@@ -16,7 +16,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves `/pods/UID/PORT`.
 pub(super) async fn serve(request: Incoming, context: &StreamContext) {
     let connected = match request.target() {
-        Some(target) => Box::pin(connect_to_pod(context, target)).await,
+        Some(target) => connect_to_pod(context, target).await,
         None => Err(unknown_path()),
     };
     match connected {

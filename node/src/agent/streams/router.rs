@@ -203,7 +203,7 @@ fn disk_usage(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     let output = call.channels.output::<DiskUsage>();
     Ok(box_handler(async move {
         let report = match state_dir {
-            Some(state_dir) => Box::pin(images.ledger().report(&state_dir)).await?,
+            Some(state_dir) => images.ledger().report(&state_dir).await?,
             None => Default::default(),
         };
         output.send(&report).await.map_err(std::io::Error::other)

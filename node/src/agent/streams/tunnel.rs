@@ -126,7 +126,7 @@ pub(super) async fn serve_direct(call: Incoming, context: &StreamContext) {
     let socket = Socket::start(&context.tasks, stream, ());
     let Ok(open) = Frames::new(socket, FRAME_BYTES_MAX).next().await else { return };
     let request = DialRequest { context: context.clone(), open, redials: 0 };
-    if let Err(problem) = Box::pin(request.run()).await {
+    if let Err(problem) = request.run().await {
         tracing::info!(%problem, "cannot dial a server for a tunnel, which stays relayed");
     }
 }

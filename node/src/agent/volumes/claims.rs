@@ -141,7 +141,7 @@ impl NodeClaims {
                 return Err(Error::AwaitsRecovery(name.to_owned()));
             }
             if pending_restore(&claim).is_some() {
-                Box::pin(self.restore_files(&claim_uid(&claim), &key)).await?;
+                self.restore_files(&claim_uid(&claim), &key).await?;
                 claim = self.get(&key).await?.ok_or_else(missing)?;
             }
             // This node may still have files that the claim had before it left.

@@ -38,7 +38,7 @@ impl Images {
             return FirstUse::Whole(None);
         }
         let _guard = self.transfer_lock(&record.digest).lock_owned().await;
-        let result = Box::pin(self.load_or_acquire(subject, record, should_index)).await;
+        let result = self.load_or_acquire(subject, record, should_index).await;
         result.unwrap_or_else(|error| {
             tracing::info!(?subject, %error, "cannot look up the image's index; fetching its layers");
             FirstUse::Whole(None)
@@ -59,7 +59,7 @@ impl Images {
             if index.has_source() && digests.eq(record.layers.iter().map(Digest::as_str)) {
                 let size_bytes = remote.layers().await?.iter().map(|layer| layer.size_bytes).sum();
                 let record = Record { size_bytes, ..record.clone() };
-                match Box::pin(self.put_lazy(record, Arc::clone(&remote))).await {
+                match self.put_lazy(record, Arc::clone(&remote)).await {
                     Ok(guard) => return Ok(FirstUse::Loaded(Box::new(guard))),
                     Err(error) => tracing::warn!(?subject, %error, "cannot load the image lazily"),
                 }

@@ -148,7 +148,7 @@ impl Images {
         if !self.ledger().has_room(dir, original.needed_bytes(self)) {
             return Err(Error::DiskFull(dir.clone()));
         }
-        Box::pin(self.index_image(lease, original)).await
+        self.index_image(lease, original).await
     }
 
     pub(super) async fn index_image(&self, lease: &Lease, original: Original) -> Result<(), Error> {
@@ -159,8 +159,7 @@ impl Images {
         boss_base::files::create_private_directory(&dir).map_err(failed())?;
         let mut publish = request(Action::Publish, &lease.image);
         for position in 0..original.layers.len() {
-            let (layer, bytes) =
-                Box::pin(self.index_layer(lease, &dir, &original, position)).await?;
+            let (layer, bytes) = self.index_layer(lease, &dir, &original, position).await?;
             publish.layers.push(layer);
             publish.bytes += bytes;
         }
@@ -205,7 +204,7 @@ impl Images {
         if let Some(layer) = linked.await? {
             return Ok((layer, 0));
         }
-        let (files, staged) = Box::pin(original.open(self, position)).await?;
+        let (files, staged) = original.open(self, position).await?;
         let source = Arc::new(Indexer::source(&files));
         let _cancel = CancelOnDrop(Arc::clone(&source));
         let (path, digest) = (dir.to_owned(), layer.to_string());

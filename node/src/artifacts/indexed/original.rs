@@ -139,7 +139,7 @@ impl Images {
                 if self.uses().is_in_use(&digest)
                     && self.may_lack_original(subject).await
                     && let Some(image) = self.hold(&digest)
-                    && let Err(error) = Box::pin(self.unpack_replica(&image)).await
+                    && let Err(error) = self.unpack_replica(&image).await
                 {
                     tracing::warn!(%digest, %error, "cannot copy an image that a pod uses");
                 }
@@ -151,7 +151,7 @@ impl Images {
         match (subject, self.cluster()) {
             (Subject::Imported { .. }, _) => true,
             (Subject::Built { uid, .. }, Ok(cluster)) => {
-                let review = Box::pin(cluster.deps.client.review_snapshots(vec![uid])).await;
+                let review = cluster.deps.client.review_snapshots(vec![uid]).await;
                 review.is_ok_and(|review| !review.deleted.is_empty())
             }
             _ => false,
@@ -176,7 +176,7 @@ impl Images {
             return Ok(Original::local(self, record.layers));
         }
         // An image may have been built on a base that this node has loaded lazily.
-        Box::pin(self.unpack_lazy_layers(&record.layers)).await?;
+        self.unpack_lazy_layers(&record.layers).await?;
         let store = self.clone();
         let locate = move || {
             let mut blobs = Vec::new();
@@ -208,7 +208,7 @@ impl Images {
             let location = Location::Registry(repository, packed);
             Ok((subject, Original { layers: layers.to_vec(), location }))
         };
-        Box::pin(self.try_registries(name, &credentials, open)).await
+        self.try_registries(name, &credentials, open).await
     }
 
     /// Finds the original of an image that a pod of this node has loaded lazily.

@@ -130,7 +130,7 @@ impl Remote {
         let started = self.store.monotonic();
         let mut deadline = started + FETCH_TIMEOUT;
         loop {
-            let problem = match Box::pin(self.try_fetch(ids)).await {
+            let problem = match self.try_fetch(ids).await {
                 Ok(chunks) => return Ok(chunks),
                 Err(problem) => problem,
             };
@@ -159,7 +159,7 @@ impl Remote {
             } else if (failed.spec.nodes.is_empty() && !failed.spec.in_bucket
                 || self.store.monotonic() > started + REINDEX_DELAY)
                 && self.is_due(|state| &mut state.reindexed_at, REINDEX_DELAY)
-                && let Err(error) = Box::pin(self.reindex(&failed)).await
+                && let Err(error) = self.reindex(&failed).await
             {
                 tracing::warn!(image = failed.image.name, %problem, %error, "cannot index an image again");
                 lock(&self.state).reindex_failure =
@@ -220,7 +220,7 @@ impl Remote {
     ) -> Result<Vec<u8>, Error> {
         let range = v1::BlobRange { blob: id.to_string(), offset: 0, length: 0 };
         let verify = move |data: &[u8]| (BlobId::of(data) == id).then(|| data.to_vec());
-        Box::pin(self.store.read_ranges(index, vec![range], verify)).await
+        self.store.read_ranges(index, vec![range], verify).await
     }
 
     async fn try_fetch(&self, ids: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, Error> {

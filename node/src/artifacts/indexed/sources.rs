@@ -190,10 +190,8 @@ impl Images {
                 let data = cluster.sources.read_peer(grant, ranges, self.monotonic()).await;
                 ("peer", data.map_err(failure)?)
             }
-            Source::Relay(node) => {
-                ("relay", Box::pin(cluster.read_relayed(index, node, ranges)).await?)
-            }
-            Source::Bucket => ("bucket", Box::pin(cluster.read_relayed(index, "", ranges)).await?),
+            Source::Relay(node) => ("relay", cluster.read_relayed(index, node, ranges).await?),
+            Source::Bucket => ("bucket", cluster.read_relayed(index, "", ranges).await?),
         };
         metrics::counter!(IMAGE_CONTENT_BYTES, "source" => label).increment(data.len() as u64);
         Ok(data)

@@ -48,14 +48,14 @@ impl Images {
             lazy: None,
         };
         if self.can_load_lazily() {
-            match Box::pin(self.put_lazy(record.clone(), remote.clone())).await {
+            match self.put_lazy(record.clone(), remote.clone()).await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => tracing::warn!(name, %error, "cannot load the snapshot lazily"),
             }
         }
         let private_name = self.index().salted_digest(digest.as_str());
         let _used = self.uses().acquire([private_name.clone(), digest.clone()]);
-        Box::pin(self.restore_layer(&remote, layer, private_name.clone())).await?;
+        self.restore_layer(&remote, layer, private_name.clone()).await?;
         self.put(Record { layers: vec![private_name], ..record }).await?;
         self.hold(&digest).ok_or_else(|| Error::NotFound(name.to_owned()))
     }

@@ -23,7 +23,7 @@ impl Images {
         let record = self.index().get(&snapshot.digest).cloned();
         if let Some(mut record) = record.filter(|record| record.lazy.is_some()) {
             record.lazy = None;
-            Box::pin(self.put(record)).await?;
+            self.put(record).await?;
         }
         Ok(())
     }

@@ -99,7 +99,7 @@ impl Images {
                 true
             }
         });
-        if let Err(error) = Box::pin(self.transfer_chunks(layer, device, chunks, cause)).await {
+        if let Err(error) = self.transfer_chunks(layer, device, chunks, cause).await {
             // Background work also fails for reasons that do not stop a read.
             claim.error.send_replace((cause == Cause::Read).then(|| error.clone()));
             return Err(error);
@@ -130,7 +130,7 @@ impl Images {
         let mut data = self.read_unpacked(layer, device, &missing).await.ok_or(Error::ShuttingDown);
         for remote in self.remotes_of(layer) {
             if data.is_err() {
-                data = Box::pin(remote.fetch(&hashes)).await;
+                data = remote.fetch(&hashes).await;
             }
         }
         let data = data?;
@@ -143,7 +143,7 @@ impl Images {
         let fetched = Arc::new((missing, data));
         let mut retries = if cause == Cause::Read { DISK_FULL_RETRIES } else { 0 };
         loop {
-            let room = Box::pin(self.make_cache_room(bytes)).await;
+            let room = self.make_cache_room(bytes).await;
             // A running sandbox may use the disk's reserve, as it does when it writes a file.
             let _reservation = if cause == Cause::Read { room.unwrap_or_default() } else { room? };
             let (store, device, fetched) = (self.clone(), Arc::clone(device), Arc::clone(&fetched));

@@ -150,8 +150,7 @@ impl Images {
             self.record_reads(device, missed.clone());
             let following = (missed.end..device.chunk_count()).map(|at| device.chunk(at).len);
             let chunks = lock(&layer.state).readahead.extend(missed.clone(), following);
-            result =
-                Box::pin(self.fetch_chunks(layer, device, chunks.collect(), Cause::Read)).await;
+            result = self.fetch_chunks(layer, device, chunks.collect(), Cause::Read).await;
             if result.is_ok() {
                 break;
             }

@@ -40,7 +40,7 @@ impl Images {
         // Reads of unpacked layers cannot be recorded.
         let can_record = layers.len() == record.layers.len();
         self.spawn("image-prefetch", async move {
-            let ranks = match Box::pin(remote.prefetch_list()).await.as_deref() {
+            let ranks = match remote.prefetch_list().await.as_deref() {
                 Some([FORMAT, list @ ..]) => parse(list),
                 Some(_) => return,
                 None => HashMap::new(),
@@ -59,7 +59,7 @@ impl Images {
                 let count = list.len() / size_of::<u64>();
                 if count >= 2 * stored {
                     stored = count;
-                    Box::pin(remote.store_prefetch_list(list)).await;
+                    remote.store_prefetch_list(list).await;
                 }
             }
         });
@@ -123,7 +123,7 @@ impl Images {
             let pinned = self.pinned_layers();
             for layer in self.lazy_layers(&Vec::from_iter(&pinned & &seen)) {
                 let was_complete = std::mem::replace(&mut lock(&layer.state).is_complete, true);
-                if !was_complete && let Err(error) = Box::pin(self.complete_layer(&layer)).await {
+                if !was_complete && let Err(error) = self.complete_layer(&layer).await {
                     lock(&layer.state).is_complete = false;
                     tracing::debug!(%error, "cannot complete a workload's image");
                 }
@@ -135,7 +135,7 @@ impl Images {
     /// Fetches all content of an image, for a provider that reads all of it or cannot wait for it.
     pub(crate) async fn complete_image(&self, image: &ImageGuard) -> Result<(), Error> {
         for layer in self.lazy_layers(&image.lazy_layers) {
-            Box::pin(self.complete_layer(&layer)).await?;
+            self.complete_layer(&layer).await?;
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Images {
             return Ok(());
         };
         let chunks = (0..device.chunk_count()).collect();
-        Box::pin(self.fetch_chunks(layer, &device, chunks, Cause::Completion)).await
+        self.fetch_chunks(layer, &device, chunks, Cause::Completion).await
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) async fn serve(
             let replayed = tokio::io::join(Cursor::new(received).chain(reader), writer);
             let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(replayed)).await??;
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(&b"h2"[..]);
-            Box::pin(forward::serve(route, host, stream, is_http2)).await.map_err(io::Error::other)
+            forward::serve(route, host, stream, is_http2).await.map_err(io::Error::other)
         }
         name => {
             let relayed = relay(&route, name.as_deref(), &received, &mut stream).await;

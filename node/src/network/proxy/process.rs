@@ -165,7 +165,7 @@ async fn accept(listener: TcpListener, proxy: Arc<Proxy>) {
         let shared = Arc::clone(&proxy);
         proxy.tasks.spawn("connection", OnExit::Log, async move {
             // The pod sees a failure as a closed connection.
-            let _ = Box::pin(connection::serve(shared, pod, source, stream)).await;
+            let _ = connection::serve(shared, pod, source, stream).await;
             drop(slot);
         });
     }

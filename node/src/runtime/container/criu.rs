@@ -89,7 +89,7 @@ async fn check(program: &Path) -> io::Result<()> {
     run(Command::new(program).arg("check")).await?;
     if version(&text).is_none_or(|version| version < VERSION_WITHOUT_TRIAL) {
         let failed = |error| io::Error::other(format!("a trial checkpoint failed: {error}"));
-        Box::pin(trial(program)).await.map_err(failed)?;
+        trial(program).await.map_err(failed)?;
     }
     Ok(())
 }

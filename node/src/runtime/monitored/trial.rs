@@ -83,7 +83,7 @@ impl Monitored {
             && self.provider.class() == SandboxClass::Container
             && !registry::is_built_in(self.provider.name())
         {
-            Box::pin(self.try_network_modes(&mut report)).await;
+            self.try_network_modes(&mut report).await;
         }
         self.description.report(v1::Provider {
             healthy: trial.is_ok(),

@@ -98,7 +98,7 @@ impl Backend for RemoteBackend {
     async fn exec(&self, exec: Exec, io: Io, started: Started) -> Exit {
         // The remote cluster's exec reports no PID.
         started.report(0).await;
-        Box::pin(self.run(exec, io)).await.unwrap_or_else(|error| Exit::Failed(to_failure(error)))
+        self.run(exec, io).await.unwrap_or_else(|error| Exit::Failed(to_failure(error)))
     }
 
     async fn signal(&self, number: i32) -> Result<(), Failure> {

@@ -85,7 +85,7 @@ fn connect(state: &State) -> io::Result<Client> {
 async fn stop_pod(state: &State) -> Result<(), Error> {
     let Some(record) = state.record()? else { return Ok(()) };
     let client = connect(state)?;
-    if !record.was_seen && Box::pin(reserve_name(state, &client, &record)).await? {
+    if !record.was_seen && reserve_name(state, &client, &record).await? {
         return Ok(());
     }
     let sandbox = record.sandbox(&client);

@@ -58,7 +58,7 @@ pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
             return ExitCode::FAILURE;
         };
         let state = State::new(Path::new(&dir));
-        let result = Box::pin(follow(&state, &main, listener, &mut status)).await;
+        let result = follow(&state, &main, listener, &mut status).await;
         status.exit(result.unwrap_or_else(Exit::Failed))
     }))
 }
@@ -275,7 +275,7 @@ fn remote_failure(error: &Error) -> Failure {
 /// Retries a request for as long as the cluster is unreachable.
 async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
     loop {
-        match Box::pin(call()).await {
+        match call().await {
             Err(error) if error.is_transient() => sleep(RETRY_BACKOFF).await,
             result => return result,
         }
@@ -290,7 +290,7 @@ async fn wait_until_inactive(sandbox: &Sandbox) -> Option<v1::Pod> {
             let inactive = |pod: &v1::Pod| manifest::is_inactive(pod).then(|| pod.clone());
             sandbox.watch_until(&sandbox.pod().await?, inactive).await
         };
-        match Box::pin(watched).await {
+        match watched.await {
             Ok(pod) => return Some(pod),
             Err(Error::NotFound(_)) => return None,
             Err(_) => sleep(RETRY_BACKOFF).await,
@@ -356,7 +356,7 @@ async fn copy_log(sandbox: &Sandbox, output: &mpsc::Sender<Output>) {
             }
             Ok(())
         };
-        match Box::pin(copied).await {
+        match copied.await {
             Ok(()) | Err(Error::NotFound(_)) => return,
             Err(_) => sleep(RETRY_BACKOFF).await,
         }
@@ -387,7 +387,7 @@ async fn copy_attached(
             terminal.replace(Some(process.input()));
             backend::exchange(&mut process, input, output, offset).await
         };
-        match Box::pin(copied).await {
+        match copied.await {
             Ok(_) | Err(Error::NotFound(_) | Error::NotRunning(_)) => return,
             Err(_) => sleep(RETRY_BACKOFF).await,
         }

@@ -23,7 +23,7 @@ pub(super) async fn fetch(
         return Ok(None);
     }
     let pools = client.api::<v1::SandboxPool>(record.namespace.clone());
-    let pool = Box::pin(pools.get(artifact.uri.trim_start_matches("pool:"))).await?;
+    let pool = pools.get(artifact.uri.trim_start_matches("pool:")).await?;
     Ok(Some(pool.spec.and_then(|spec| spec.template?.spec).unwrap_or_default()))
 }
 

@@ -141,7 +141,7 @@ impl Job {
             // when its own start fails.
             Some(mounted) => {
                 let shape = shape.with_mapped_image(fs::metadata(&mounted.image)?.len());
-                let guest = Box::pin(self.settings.warm_with_mounts(&host, shape, mounted)).await;
+                let guest = self.settings.warm_with_mounts(&host, shape, mounted).await;
                 guest.ok().map(|guest| (shape, guest))
             }
             None => None,

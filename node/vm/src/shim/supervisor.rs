@@ -84,7 +84,7 @@ impl Supervisor {
                 // Calls to a suspended guest wait in the socket's backlog, where they take no descriptors.
                 exit = &mut main, if !is_suspended => return exit,
                 Ok((request, caller)) = control::accept(&self.requests) => {
-                    control::respond(caller, &Box::pin(self.handle(request)).await).await;
+                    control::respond(caller, &         self.handle(request) .await).await;
                 }
                 // The agent forwards the signal. Sync now, because SIGKILL may follow and would
                 // lose the guest's page cache.

@@ -134,7 +134,7 @@ pub(super) async fn watch(
 /// Catches up with the leader before a custom kind is reported as unknown.
 async fn await_definition(reads: &Reads, kind: &str) -> Result<(), Error> {
     if kind.contains('.') && Kind::find_custom(kind, true).is_none() {
-        Box::pin(reads.at(Consistency::Linearizable)).await?;
+        reads.at(Consistency::Linearizable).await?;
     }
     Ok(())
 }

@@ -90,7 +90,7 @@ impl SandboxCall<'_> {
         };
         let is_retryable = |error| to_refusal(error).info.is_some_and(|info| info.retryable);
         if !result.as_ref().is_err_and(is_retryable) {
-            Box::pin(self.release_snapshots(&names)).await;
+            self.release_snapshots(&names).await;
         }
         result.map(|(response, warnings)| {
             (ForkResponse { memory: request.memory, ..response }, warnings)
@@ -122,7 +122,7 @@ impl SandboxCall<'_> {
         }
         let snapshots: Vec<_> = join_all(captures).await.into_iter().collect::<Result<_, _>>()?;
         for secret in &spec.image_pull_secrets {
-            Box::pin(self.share_secret(&secret.name, uid_of(&source), &snapshots)).await;
+            self.share_secret(&secret.name, uid_of(&source), &snapshots).await;
         }
         // The capture may have taken longer than request ids are kept, so the id gets a newer
         // revision. Apply then only detects the duplicates after that revision.
@@ -162,7 +162,7 @@ impl SandboxCall<'_> {
 
     async fn commit(&self, forks: v1::CreateForks) -> ForkResult {
         let write = IncomingWrite::forks(forks, self.view().apply_version());
-        let ReplyWithWarnings { reply, warnings } = Box::pin(self.submit(write)).await?;
+        let ReplyWithWarnings { reply, warnings } = self.submit(write).await?;
         let Reply::Txn(txn) = reply else { return Err(unexpected_reply()) };
         if !txn.succeeded {
             return Err(snapshot_deleted());

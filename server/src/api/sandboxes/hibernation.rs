@@ -160,7 +160,7 @@ impl SandboxCall<'_> {
             preconditions: Some(v1::Preconditions { resource_version: None, uid }),
             ..Default::default()
         };
-        Box::pin(self.submit(Write::Patch(request).into())).await?;
+        self.submit(Write::Patch(request).into()).await?;
         self.service.reads.at(Consistency::Linearizable).await?;
         Ok(())
     }

@@ -23,7 +23,7 @@ impl SandboxCall<'_> {
         &self,
         request: &v1::UpdateNetworkRequest,
     ) -> Result<(v1::UpdateNetworkResponse, Vec<String>), Status> {
-        let warnings = Box::pin(self.write_network(request)).await?;
+        let warnings = self.write_network(request).await?;
         let pod = self.pod()?;
         let generation = pod.metadata.as_ref().map_or(0, |metadata| metadata.generation);
         let enforce = v1::EnforceNetworkRequest { generation, member_address: 0 };

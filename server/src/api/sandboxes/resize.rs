@@ -31,7 +31,7 @@ impl SandboxCall<'_> {
         let name = container_name(&self.pod()?, &request.container)?;
         let manager = &request.field_manager;
         let change = |spec: &mut v1::PodSpec| set_size(spec, &name, &new);
-        let (previous, warnings) = Box::pin(self.write_size(manager, &change)).await?;
+        let (previous, warnings) = self.write_size(manager, &change).await?;
         let written = self.pod()?.spec.unwrap_or_default();
         let outcome = self.wait_for(&self.key, NODE_TIMEOUT, |_| Ok(outcome(&self.pod()?, &name)));
         let timed_out = || Err("the pod's node did not respond in time".to_owned());
@@ -47,7 +47,7 @@ impl SandboxCall<'_> {
                     }
                 }
             };
-            let message = match Box::pin(self.write_size(manager, &revert)).await {
+            let message = match self.write_size(manager, &revert).await {
                 Ok(_) => format!("{cause}; the pod keeps its size"),
                 Err(error) => format!("{cause}; the resize stays pending: {}", error.message()),
             };

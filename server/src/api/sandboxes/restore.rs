@@ -35,7 +35,7 @@ impl SandboxCall<'_> {
             Some(_) => return Err(request_id_reused()),
             None => {
                 let pod = pod?;
-                (uid_of(&pod).to_owned(), Box::pin(self.request_restore(&pod, request)).await?)
+                (uid_of(&pod).to_owned(), self.request_restore(&pod, request).await?)
             }
         };
         let timeout =
@@ -56,7 +56,7 @@ impl SandboxCall<'_> {
         request: &RestoreSandboxRequest,
     ) -> Result<Vec<String>, Error> {
         if self.is_storage_snapshot(&request.snapshot) {
-            return Box::pin(self.request_rollback(uid_of(pod), request)).await;
+            return self.request_rollback(uid_of(pod), request).await;
         }
         let view = self.view();
         let key = self.key_of(Kind::PodSnapshot, &request.snapshot);

@@ -79,7 +79,7 @@ impl BucketMaintenance {
         }
         // If this fails, the backup fails too, and reports why.
         if self.storage.last_backup_ms().is_none() {
-            Box::pin(self.read_last_backups()).await.ok();
+            self.read_last_backups().await.ok();
         }
         let age = |created_ms| Duration::from_millis(self.clock.unix_millis().abs_diff(created_ms));
         let kind = if self.storage.last_backup_ms().is_none_or(|last_ms| age(last_ms) >= interval) {
@@ -148,14 +148,14 @@ impl Controller for BucketMaintenance {
             return Ok(NextRun::Within(POLL_INTERVAL / 4));
         }
         let delay = match backup_interval {
-            Some(interval) => Box::pin(self.back_up_if_due(interval)).await,
+            Some(interval) => self.back_up_if_due(interval).await,
             None => POLL_INTERVAL,
         };
         let is_due = self.clock.monotonic() >= self.collect_at;
         if is_due {
             self.collect_at = self.clock.monotonic() + COLLECTION_INTERVAL;
         }
-        if let Err(error) = Box::pin(self.collector.run(is_due)).await {
+        if let Err(error) = self.collector.run(is_due).await {
             tracing::warn!(%error, "garbage collection of the bucket failed");
         }
         self.warn_about_later_backup();

@@ -146,7 +146,7 @@ impl Controller for ImageIndexes {
         let Ok(bucket) = self.sessions.storage().bucket().map(boss_bucket::Bucket::images) else {
             return Ok(NextRun::Within(RETRY_INTERVAL));
         };
-        if let Err(error) = Box::pin(self.collect(&bucket)).await {
+        if let Err(error) = self.collect(&bucket).await {
             tracing::warn!(%error, "cannot delete unused image content from the bucket");
         }
         let now = self.clock.monotonic();
@@ -159,7 +159,7 @@ impl Controller for ImageIndexes {
             {
                 continue;
             }
-            if let Err(error) = Box::pin(self.upload(&bucket, spec)).await {
+            if let Err(error) = self.upload(&bucket, spec).await {
                 tracing::warn!(index = record.key.name, %error, "cannot copy an image to the bucket");
                 self.retry_at.insert(record.key.name.clone(), now + RETRY_INTERVAL);
                 continue;

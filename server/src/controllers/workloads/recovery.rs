@@ -362,7 +362,7 @@ impl Controller for Recovery {
         }
         let is_restored = self.leader.view().incarnation() != Incarnation::FIRST;
         if is_restored {
-            Box::pin(self.report_orphaned_volumes()).await;
+            self.report_orphaned_volumes().await;
         }
         self.plan_for_new_disks(&mut plan).await;
         self.carry_out(plan).await?;

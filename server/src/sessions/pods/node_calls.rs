@@ -58,7 +58,7 @@ impl PodsService {
             node: authorized.node.clone(),
             head,
         };
-        Box::pin(self.sessions.open_path(&open)).await.map_err(|error| {
+        self.sessions.open_path(&open).await.map_err(|error| {
             let node = &authorized.node;
             let error = match error {
                 DialError::Unreachable(status) => {

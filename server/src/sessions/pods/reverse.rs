@@ -104,7 +104,7 @@ pub(super) async fn start(
     let interrupted = tasks.token().child_token();
     let forward = Forward { service, caller, key, selector, port, id, events, interrupted };
     if confirm {
-        Box::pin(forward.confirm()).await?;
+        forward.confirm().await?;
     } else {
         tasks.spawn("reverse forward", OnExit::Log, Arc::new(forward).run(access));
     }
@@ -248,7 +248,7 @@ impl Forward {
         let reads = &self.service.reads;
         let pod =
             PodsService::authorize_pod_at(&reads.view(), caller, key, &mut String::new(), ACCESS)?;
-        let stream = stream.insert(Box::pin(self.open(&pod, "listen")).await?);
+        let stream = stream.insert(self.open(&pod, "listen").await?);
         let mut frames = Frames::new(stream, EXEC_MESSAGE_BYTES_MAX);
         let relaying = async {
             while let Ok(ReverseForwardEvent { connection, problem, .. }) = frames.next().await {
@@ -333,7 +333,7 @@ impl PodsService {
             path: format!("/reverse/{uid}/{port}/{id}/{call}"),
             head: Bytes::new(),
         };
-        Box::pin(self.sessions.open_path(&open)).await.map_err(|error| match error {
+        self.sessions.open_path(&open).await.map_err(|error| match error {
             DialError::Refused(Refusal::Failed(problem)) => {
                 Error::Precondition(cannot_listen(port, &problem)).into()
             }

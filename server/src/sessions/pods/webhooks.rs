@@ -67,6 +67,6 @@ impl PodsService {
         }
         let identity = authorized.access.identity();
         let connect = Connect { identity: &identity, key: &authorized.pod, subresource, options };
-        Ok(Box::pin(self.webhooks.admit_connect(view, connect)).await?)
+        Ok(self.webhooks.admit_connect(view, connect).await?)
     }
 }

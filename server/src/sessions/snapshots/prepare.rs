@@ -43,7 +43,7 @@ impl Sessions {
         let mut problem = "no node is Ready: see `bossctl get nodes`".to_owned();
         // In a fixed order, since images share content only on the same node.
         for node in nodes {
-            match Box::pin(self.prepare_on(&identity.uid, &node, call.clone())).await {
+            match self.prepare_on(&identity.uid, &node, call.clone()).await {
                 Err(Error::NodeRefused(message)) => problem = format!("node {node}: {message}"),
                 result => return result,
             }
@@ -110,7 +110,7 @@ impl Sessions {
         node: &str,
         call: v1::PrepareCall,
     ) -> Result<v1::SnapshotAnswer, Error> {
-        let exchange = Box::pin(self.exchange(caller, node, Body::Prepare(call))).await;
+        let exchange = self.exchange(caller, node, Body::Prepare(call)).await;
         let (response, _) = exchange.map_err(|error| {
             let view = self.deps.handle.view();
             let stored = view.get(&Key::cluster(Kind::Node, node)).and_then(|record| record.node());

@@ -89,7 +89,7 @@ pub(super) async fn measure_requests(runs: usize) -> io::Result<Vec<Row>> {
     })
     .await?;
     let peaks = pids.map(|pids| mebibytes(pids.into_iter().map(peak_bytes).sum()));
-    let custom = Box::pin(measure_custom_creates(&apis, runs)).await?;
+    let custom = measure_custom_creates(&apis, runs).await?;
     Ok(vec![creates, list, Row::new("peak memory during those lists, MiB", peaks), custom])
 }
 

@@ -94,7 +94,7 @@ pub(super) async fn measure_with_real_node(spec: Spec, runs: usize) -> io::Resul
     let mut rows = measure_idle(&[boss_pids, kube.pids()]).await;
     let apis = [Api::for_cluster(&cluster)?, kube.api()?];
     rows.push(measure_pod_starts(&apis, 3 * runs).await?);
-    rows.push(Box::pin(measure_apply(&cluster, &kube, &apis, 3 * runs)).await?);
+    rows.push(measure_apply(&cluster, &kube, &apis, 3 * runs).await?);
     let helm = |args: &[&str], kubeconfig: &Path| {
         let mut command = Command::new(binaries::find_tool("tools/clients/bin/helm4"));
         command.args(args).env("KUBECONFIG", kubeconfig).env("HOME", cluster.dir());

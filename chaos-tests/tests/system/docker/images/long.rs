@@ -70,7 +70,7 @@ async fn a_private_image_needs_a_login_to_pull_and_then_runs_on_any_node() {
 #[test]
 fn a_tenant_runs_swe_bench_in_microvms_as_the_refusal_suggests() {
     if requirements::are_met(&[]) && vms::can_run() {
-        net::in_new_namespaces(async || Box::pin(swe_bench()).await).unwrap();
+        net::in_new_namespaces(async || swe_bench().await).unwrap();
     }
 }
 

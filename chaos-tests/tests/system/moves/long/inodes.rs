@@ -64,10 +64,10 @@ async fn a_database_keeps_its_inode_numbers_or_its_owner_is_told() {
     bossctl.succeed(&["cordon", "node-2"]).await;
     start(&bossctl, "wal", "/app/state", "wal").await;
     bossctl.succeed(&["uncordon", "node-2"]).await;
-    Box::pin(a_drain_fails_if_it_cannot_hibernate(&bossctl)).await;
-    Box::pin(a_drain_hibernates_in_place_and_the_wake_loses_nothing(&mut cluster)).await;
-    Box::pin(explicit_requests_warn(&cluster)).await;
-    Box::pin(an_idle_pod_stays_unless_its_owner_consents(&cluster)).await;
+    a_drain_fails_if_it_cannot_hibernate(&bossctl).await;
+    a_drain_hibernates_in_place_and_the_wake_loses_nothing(&mut cluster).await;
+    explicit_requests_warn(&cluster).await;
+    an_idle_pod_stays_unless_its_owner_consents(&cluster).await;
 }
 
 async fn a_drain_fails_if_it_cannot_hibernate(bossctl: &Bossctl) {

@@ -37,16 +37,16 @@ impl Autoscaler<'_> {
         if !self.advance(name, phase, Draining).await? {
             return Ok(());
         }
-        let mut result = Box::pin(self.vacate(name)).await;
+        let mut result = self.vacate(name).await;
         for _ in 1..DRAIN_ATTEMPTS {
             if result.as_ref().is_err_and(|failure| failure.exit == Exit::Conflict) {
                 tokio::time::sleep(DRAIN_RETRY_DELAY).await;
-                result = Box::pin(self.vacate(name)).await;
+                result = self.vacate(name).await;
             }
         }
         match result {
             Ok(()) => self.advance(name, Draining, Removing).await.map(drop),
-            Err(failure) => Box::pin(self.keep(name, Draining, &failure)).await,
+            Err(failure) => self.keep(name, Draining, &failure).await,
         }
     }
 
@@ -65,7 +65,7 @@ impl Autoscaler<'_> {
             deadline: None,
             is_scale_in: true,
         };
-        let exit = Box::pin(drain::run(&args, self.session)).await?;
+        let exit = drain::run(&args, self.session).await?;
         if exit != Exit::Ok {
             return Err(Failure::new(exit, "cannot drain it", "a pod was not evicted in time"));
         }
@@ -105,7 +105,7 @@ impl Autoscaler<'_> {
     }
 
     pub(super) async fn remove(&self, name: &str) -> Result<(), Error> {
-        match Box::pin(self.destroy(name)).await {
+        match self.destroy(name).await {
             Ok(()) => {
                 terminal::print(&format!("nodes/{name} removed\n"));
                 self.update(name, Removing, |status, index| drop(status.nodes.remove(index)))
@@ -113,7 +113,7 @@ impl Autoscaler<'_> {
                     .map(drop)
             }
             Err(failure) if failure.action == ONLY_COPY => {
-                Box::pin(self.keep(name, Removing, &failure)).await
+                self.keep(name, Removing, &failure).await
             }
             Err(failure) => self.back_off(name, Removing, Removing, &failure).await,
         }
@@ -131,7 +131,7 @@ impl Autoscaler<'_> {
             self.check_empty(name, is_ready(&node)).await?;
         }
         // A full list of revocations must not keep a machine running. Its key goes with it.
-        if let Err(error) = Box::pin(self.revoke(name)).await {
+        if let Err(error) = self.revoke(name).await {
             report(name, &Failure::from_client("cannot revoke its credentials", &error));
         }
         let delete = async || if_found(nodes.delete(name, &DeleteOptions::default()).await);

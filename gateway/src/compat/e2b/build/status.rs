@@ -146,7 +146,7 @@ pub(in crate::compat::e2b) async fn status(
     let mut report = Report::default();
     let state = match call.caller.client.api::<v1::Build>(&*call.caller.namespace).get(&name).await
     {
-        Err(ApiError::NotFound(_)) => Box::pin(state_without_build(call, template, build)).await?,
+        Err(ApiError::NotFound(_)) => state_without_build(call, template, build).await?,
         Err(error) => return Err(error.into()),
         Ok(object) => {
             let wait =
@@ -160,7 +160,7 @@ pub(in crate::compat::e2b) async fn status(
     };
     if state == "ready" {
         // A caller who may only read still gets the status.
-        let _ = Box::pin(tags::release_replaced(call, template)).await;
+        let _ = tags::release_replaced(call, template).await;
     }
     let timestamp = pods::rfc3339(&lifetime::timestamp(call.api.clock().unix_millis()));
     let lines: Vec<&str> = report.log().into_iter().skip(offset).collect();

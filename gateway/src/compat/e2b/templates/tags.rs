@@ -197,7 +197,7 @@ pub(in crate::compat::e2b) async fn find(
         .find(|version| version.is_named(name))
         .or(labeled.first().map(|stored| Version::from_label(stored, name)));
     if found.is_none() && tag.len() == UUID_LENGTH {
-        found = Box::pin(all(call)).await?.into_iter().find(|version| version.is_named(name));
+        found = all(call).await?.into_iter().find(|version| version.is_named(name));
     }
     if found.is_none() && is_known {
         return Err(Problem::not_found(format!(
@@ -209,7 +209,7 @@ pub(in crate::compat::e2b) async fn find(
 
 /// All versions of the template that has this name or id. There is at least one.
 async fn of_template(call: &RestRequest, name: &str) -> Result<Vec<Version>, Problem> {
-    let mut versions = Box::pin(all(call)).await?;
+    let mut versions = all(call).await?;
     let known =
         versions.iter().find(|version| version.belongs_to(name)).ok_or_else(|| not_found(name))?;
     let template = split(&known.name).0.to_owned();
@@ -224,7 +224,7 @@ pub(in crate::compat::e2b) async fn list(call: &RestRequest, name: &str) -> Repl
 }
 
 pub(in crate::compat::e2b) async fn list_all(call: &RestRequest) -> Reply {
-    let versions = Box::pin(all(call)).await?;
+    let versions = all(call).await?;
     let templates = versions.chunk_by(|left, right| split(&left.name).0 == split(&right.name).0);
     Ok(body::reply(StatusCode::OK, &templates.filter_map(describe).collect::<Vec<_>>()))
 }
@@ -278,7 +278,7 @@ pub(in crate::compat::e2b) async fn assign(call: &RestRequest, body: Body) -> Re
     let version = find(call, &target).await?.ok_or_else(|| not_found(&target))?;
     for tag in &tags {
         let name = format!("{}:{tag}", split(&version.name).0);
-        Box::pin(store(call, name, &version)).await?;
+        store(call, name, &version).await?;
     }
     Ok(body::reply(
         StatusCode::CREATED,

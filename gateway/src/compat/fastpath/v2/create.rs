@@ -36,7 +36,7 @@ pub(super) async fn create(
         Box::pin(find_pool(&sandboxes, &request.pool_ref)),
     );
     if let Some(existing) = existing?.pop() {
-        return Box::pin(wait_for_existing(&sandboxes, &request, existing)).await;
+        return wait_for_existing(&sandboxes, &request, existing).await;
     }
     let can_claim = pool?.is_some_and(|pool| request::apply_pool(&mut pod, &pool));
     let created = if can_claim {
@@ -48,7 +48,7 @@ pub(super) async fn create(
     let mut named = Box::pin(sandboxes.find_by_name(&request.request_id)).await?;
     let sandbox = match (created, named.pop()) {
         (Err(Error::Api(ApiError::AlreadyExists(_))), Some(existing)) => {
-            return Box::pin(wait_for_existing(&sandboxes, &request, existing)).await;
+            return wait_for_existing(&sandboxes, &request, existing).await;
         }
         (created, _) => created?,
     };
@@ -57,7 +57,7 @@ pub(super) async fn create(
         let message = "a concurrent request has the same request_id: try again";
         return Err(GrpcError::new(Code::Aborted, message));
     }
-    Ok(Box::pin(pods::wait_started_or_remove(&sandbox)).await?)
+    Ok(pods::wait_started_or_remove(&sandbox).await?)
 }
 
 /// Reads the pool. It sets the sandbox's isolation, so only the default pool may be missing.
@@ -80,7 +80,7 @@ async fn wait_for_existing(
         }
         "Pending" | "Bound" => {
             let sandbox = Sandbox::of(&sandboxes.client, existing);
-            return Ok(Box::pin(pods::wait_started(&sandbox)).await?);
+            return Ok(pods::wait_started(&sandbox).await?);
         }
         _ => return Ok(existing),
     };

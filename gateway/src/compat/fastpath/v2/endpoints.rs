@@ -36,8 +36,8 @@ pub(super) async fn wait(caller: Caller, request: WaitRequest) -> Result<Sandbox
     }
     let timeout = wait_timeout(request.wait_timeout_millis)?;
     let client = caller.client.clone();
-    let pod = Box::pin(find(caller, request.sandbox.unwrap_or_default())).await?;
-    let pod = Box::pin(wait_ready(&client, pod, &request.component_name, timeout)).await?;
+    let pod = find(caller, request.sandbox.unwrap_or_default()).await?;
+    let pod = wait_ready(&client, pod, &request.component_name, timeout).await?;
     Ok(status::sandbox(&pod))
 }
 
@@ -52,9 +52,9 @@ pub(super) async fn resolve(
     let target = request.target.unwrap_or_default();
     let name = target.component_name.clone();
     let client = caller.client.clone();
-    let mut pod = Box::pin(find(caller, request.sandbox.unwrap_or_default())).await?;
+    let mut pod = find(caller, request.sandbox.unwrap_or_default()).await?;
     if request.wait_until_ready && !name.is_empty() {
-        pod = Box::pin(wait_ready(&client, pod, &name, timeout)).await?;
+        pod = wait_ready(&client, pod, &name, timeout).await?;
     }
     let info = status::sandbox(&pod);
     let port = if name.is_empty() { target.port } else { component(&info, &name)?.port };
@@ -111,7 +111,7 @@ async fn find(caller: Caller, reference: SandboxReference) -> Result<v1::Pod, Gr
     }
     for namespace in [caller.namespace, String::new()] {
         let sandboxes = Sandboxes { client: caller.client.clone(), namespace };
-        let pods = match Box::pin(sandboxes.list("")).await {
+        let pods = match sandboxes.list("").await {
             Err(ApiError::Forbidden(_)) => continue,
             pods => pods?,
         };
@@ -137,7 +137,7 @@ async fn wait_ready(
     };
     let watch = async {
         loop {
-            let watched = Box::pin(sandbox.watch_until(&pod, check)).await;
+            let watched = sandbox.watch_until(&pod, check).await;
             match watched {
                 // A reset replaces the pod with one of the same name.
                 Err(Error::NotFound(_)) => pod = sandbox.pod().await?,

@@ -65,7 +65,7 @@ impl PodResources {
                 image_pull_policy: source.pull_policy.clone(),
                 ..Container::clone(container)
             });
-            let pulled = Box::pin(self.volume_image(store, spec, &request, volume.digest())).await;
+            let pulled = self.volume_image(store, spec, &request, volume.digest()).await;
             let guard = pulled.map_err(waiting)?;
             if guard.saved.is_some() {
                 let message = format!(
@@ -73,7 +73,7 @@ impl PodResources {
                 );
                 return Err(Error::sandbox(Reason::InvalidSpec, message));
             }
-            let files = Box::pin(self.volume_files(volumes, &volume, &guard)).await;
+            let files = self.volume_files(volumes, &volume, &guard).await;
             self.hold_for_volume(uid, guard);
             let files = files.map_err(|error| waiting(mount_failure_reason(&error)))?;
             if let Workload::Container(container) = &mut spec.workload {
@@ -111,14 +111,14 @@ impl PodResources {
             return Ok(guard);
         }
         if let Some(name) = request.image.strip_prefix(storage_snapshots::IMAGE_PREFIX) {
-            let fetched = Box::pin(self.images.volume_snapshot(&spec.namespace, name)).await;
+            let fetched = self.images.volume_snapshot(&spec.namespace, name).await;
             return fetched.map_err(|error| pull_failure_reason(&error));
         }
         if snapshots::name_of(&request.image).is_some() {
-            let fetched = Box::pin(self.snapshot(store, spec, request)).await;
+            let fetched = self.snapshot(store, spec, request).await;
             return fetched.map_err(|error| pull_failure_reason(&error));
         }
-        Box::pin(self.pull(spec, request, pinned_digest)).await
+        self.pull(spec, request, pinned_digest).await
     }
 
     /// Returns the directory with the image's files.

@@ -56,9 +56,7 @@ impl PodResources {
             Some(guard) => guard,
             None => {
                 let pinned = pinned_digest.as_ref();
-                Box::pin(self.fetch_image(store, spec, container, pinned))
-                    .await
-                    .map_err(Error::Waiting)?
+                self.fetch_image(store, spec, container, pinned).await.map_err(Error::Waiting)?
             }
         };
         if let Some(pinned) = pinned_digest.filter(|pinned| *pinned != guard.digest) {
@@ -72,7 +70,7 @@ impl PodResources {
         }
         check_provider(store, &guard)?;
         if snapshots::name_of(&container.image).is_some() && expands_holes(store, &guard) {
-            let reserved = Box::pin(self.images.reserve_for_holes(&guard.digest)).await;
+            let reserved = self.images.reserve_for_holes(&guard.digest).await;
             reserved.map_err(|error| Error::Waiting(pull_failure_reason(&error)))?;
         }
         self.pin_for_workload(&spec.id.pod_uid(), &mut guard);
@@ -83,7 +81,7 @@ impl PodResources {
             || container.boot_disk.is_some()
         {
             self.images.pin_content(&mut guard);
-            let completed = Box::pin(self.images.complete_image(&guard)).await;
+            let completed = self.images.complete_image(&guard).await;
             completed.map_err(|error| Error::Waiting(pull_failure_reason(&error)))?;
         }
         let image = Image::clone(&guard);
@@ -104,13 +102,13 @@ impl PodResources {
         pinned: Option<&Digest>,
     ) -> Result<ImageGuard, WaitReason> {
         let result = if snapshots::name_of(&container.image).is_some() {
-            let fetched = Box::pin(self.snapshot(store, spec, container)).await;
+            let fetched = self.snapshot(store, spec, container).await;
             fetched.map_err(|error| pull_failure_reason(&error))
         } else {
             match self.pull(spec, container, pinned.cloned()).await {
                 // Other nodes offer an imported image by its name only.
                 Err(wait) if pinned.is_some() => {
-                    Box::pin(self.pull(spec, container, None)).await.map_err(|_| wait)
+                    self.pull(spec, container, None).await.map_err(|_| wait)
                 }
                 pulled => pulled,
             }
@@ -120,7 +118,7 @@ impl PodResources {
         };
         let is_found = result.as_ref().is_ok_and(|guard| guard.digest == *pinned);
         let Some(fetcher) = self.fetcher.as_ref().filter(|_| !is_found) else { return result };
-        match Box::pin(fetcher.fetch_pinned(&spec.namespace, &container.image, pinned)).await {
+        match fetcher.fetch_pinned(&spec.namespace, &container.image, pinned).await {
             Ok(guard) => Ok(guard),
             Err(error) => {
                 tracing::info!(image = container.image, %error, "cannot copy the image from another node");
@@ -172,7 +170,7 @@ impl PodResources {
             && policy != PullPolicy::Always
             && !self.images.has(&name)
         {
-            result = Box::pin(self.fetch_imported(spec, &name)).await.unwrap_or(result);
+            result = self.fetch_imported(spec, &name).await.unwrap_or(result);
         }
         count_image_request(result.is_ok().then_some(is_fetched));
         if result.is_err() || progress.snapshot().layers == 0 {

@@ -34,7 +34,7 @@ impl NodeClaims {
         let work = async move {
             let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
             let mut reported = String::new();
-            while let Err(error) = Box::pin(claims.restore_files(&uid, &key)).await {
+            while let Err(error) = claims.restore_files(&uid, &key).await {
                 tracing::warn!(claim = %key, %error, "cannot restore the claim; retrying");
                 let message = error.to_string();
                 if let Some(events) = claims.events.get().filter(|_| reported != message) {
@@ -79,9 +79,7 @@ impl NodeClaims {
                 snapshot_uid,
                 &dir,
             );
-            Box::pin(restoring)
-                .await
-                .map_err(|source| Error::Restore { name: key.name.clone(), source })?;
+            restoring.await.map_err(|source| Error::Restore { name: key.name.clone(), source })?;
             let id = uid.clone();
             self.with_store(move |store| store.finish_restore(&id, &dir.join(CLAIM_ROOT))).await?;
             tracing::info!(claim = %key, snapshot = origin.snapshot_name, "restored the claim");

@@ -116,7 +116,7 @@ async fn socket_for(
     match socket_in(&namespace.network, family).await {
         // The threads of a rootless agent cannot enter the namespace.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Box::pin(socket_helper::create(helper, &namespace.running, family)).await
+            socket_helper::create(helper, &namespace.running, family).await
         }
         socket => socket,
     }

@@ -64,7 +64,7 @@ async fn attach(
     drop(monitor_end);
     let mut connection = match opened {
         Err(Error::Unsupported(_)) => {
-            return Box::pin(legacy::open(monitor, request, input, sink)).await;
+            return legacy::open(monitor, request, input, sink).await;
         }
         // An older monitor closes the connection when it reads the length.
         Err(error)

@@ -152,7 +152,7 @@ impl Capture {
         let bucket = call.to_bucket.then(|| storage.bucket()).transpose()?;
         let repository =
             bucket.map(|bucket| bucket.waiting_out(&self.outage).namespace(&self.namespace));
-        let data_key = Box::pin(data_keys::ensure(&leader, storage, &self.namespace)).await;
+        let data_key = data_keys::ensure(&leader, storage, &self.namespace).await;
         call.key = Some(storage_key(
             &data_key.map_err(|message| StorageError::new("NoDataKey", message))?,
         ));
@@ -165,8 +165,8 @@ impl Capture {
             )));
         };
         loop {
-            let (captured, uploaded) = Box::pin(self.upload(&repository, call.clone())).await?;
-            match Box::pin(self.reference(&repository, &captured.digest, &uploaded)).await {
+            let (captured, uploaded) = self.upload(&repository, call.clone()).await?;
+            match self.reference(&repository, &captured.digest, &uploaded).await {
                 // The parent has lost a blob, so this snapshot must not depend on it.
                 Err(error) if error.is_data_loss() && !call.parent_digest.is_empty() => {
                     call.parent_digest.clear();

@@ -119,13 +119,11 @@ async fn verify(
         let repository =
             sessions.storage().bucket()?.waiting_out(&outage).namespace(&record.key.namespace);
         let result = match Snapshot::new(&record) {
-            Some(snapshot) => {
-                Box::pin(chunks::read_back(&repository, snapshot.object, &mut intact)).await
-            }
+            Some(snapshot) => chunks::read_back(&repository, snapshot.object, &mut intact).await,
             None => {
                 let key =
                     data_key.clone().map_err(|message| StorageError::new("NoDataKey", message))?;
-                Box::pin(layers::read_back(&repository, &key, &record, &mut intact)).await
+                layers::read_back(&repository, &key, &record, &mut intact).await
             }
         };
         let damage = match result {

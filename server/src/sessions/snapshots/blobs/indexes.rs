@@ -41,7 +41,7 @@ impl BlobsService {
         let action = request.action();
         validate(&request)?;
         if action == Action::StorePrefetchList {
-            Box::pin(self.store_prefetch_list(&view, &image, request)).await?;
+            self.store_prefetch_list(&view, &image, request).await?;
             return Ok(v1::ResolvedImageIndex::default());
         }
         let mut spec = self.authorized_index(&view, &node, &image, action)?;

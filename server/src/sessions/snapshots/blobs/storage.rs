@@ -50,7 +50,7 @@ impl BlobsService {
                 let repository = self.sessions.storage().bucket()?.namespace(&metadata.namespace);
                 repository.get(&id.to_string()).await
             };
-            match Box::pin(read).await {
+            match read.await {
                 Ok(blob) if BlobId::of(&blob) == id => return Ok(blob),
                 Ok(_) => {
                     cause = format!("blob {id} in the bucket is corrupt: restore another snapshot")
@@ -85,7 +85,7 @@ impl StorageBlobs for BlobsService {
         request: Request<v1::ImageIndexRequest>,
     ) -> Result<Response<v1::ResolvedImageIndex>, Status> {
         let identity = Identity::from_request(&request).map_err(Error::from)?;
-        Ok(Response::new(Box::pin(self.image_index(&identity, request.into_inner())).await?))
+        Ok(Response::new(self.image_index(&identity, request.into_inner()).await?))
     }
 
     async fn read_ranges(
@@ -93,7 +93,7 @@ impl StorageBlobs for BlobsService {
         request: Request<v1::ReadRangesRequest>,
     ) -> Result<Response<Self::ReadRangesStream>, Status> {
         let identity = Identity::from_request(&request).map_err(Error::from)?;
-        let data = Box::pin(self.relay_ranges(&identity, request.into_inner())).await?;
+        let data = self.relay_ranges(&identity, request.into_inner()).await?;
         Ok(Response::new(split_blob(data)))
     }
 
