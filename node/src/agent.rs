@@ -95,7 +95,7 @@ const OTHER_USER_ACCOUNTS_PREFIX: &str = "/run/boss-node-";
 /// The time that tasks get to exit after they are cancelled.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The grace period for sandboxes that are stopped with the agent. Including the final kill,
-/// stopping takes five seconds.
+/// stopping takes five seconds, and longer if they exceed the limit on concurrent stops.
 const STOP_SANDBOXES_GRACE_PERIOD: Duration = Duration::from_secs(3);
 /// The capacity of the queue from the pod watch to the engine.
 const WATCH_QUEUE_CAPACITY: usize = 64;

@@ -99,7 +99,7 @@ async fn measure(cluster: &Cluster, clients: &[&Client], time: Duration) -> Resu
     Ok(format!("{count} life cycles, {rate:.0} per second; for each:\n{costs}"))
 }
 
-/// Starts sandboxes that keep running. Pipelined writes take a third of the time of the SDK's calls.
+/// Starts sandboxes that keep running. Pipelined writes spare a call and a watch for each.
 async fn start_standing(client: &Client, count: u32) -> Result<(), sandbox::Error> {
     let stream = client.write_stream(&Tasks::new(), WriteStreamOptions::default());
     for first in (0..count).step_by(STANDING_BATCH as usize) {

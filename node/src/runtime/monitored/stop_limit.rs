@@ -1,5 +1,5 @@
-//! Limits the sandboxes that are stopping at once. Thousands of exiting processes contend for the
-//! kernel's locks on the files that they all map, and leave the agent no CPU time for heartbeats.
+//! Limits the sandboxes that are stopping at once. The kernel's cleanup of thousands of networks
+//! and cgroups would otherwise leave the agent no CPU time for heartbeats.
 
 use std::{num::NonZero, pin::pin, sync::LazyLock, time::Duration};
 
