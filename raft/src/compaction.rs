@@ -11,6 +11,7 @@ use crate::{
     config::Limits,
     log::Log,
     metric_definitions::SNAPSHOTS_TRIGGERED,
+    state::rows::changelog,
     storage::{PublishedState, StateMachine},
     types::TypeConfig,
 };
@@ -33,8 +34,8 @@ struct Backlog {
     entries: u64,
     bytes: u64,
     age: Duration,
-    /// The size of the last snapshot on disk.
-    snapshot_bytes: u64,
+    /// The size of the state at the last snapshot.
+    state_bytes: u64,
     /// The last snapshot is corrupt, so a follower that needs one has to wait for the next.
     is_corrupt: bool,
 }
@@ -44,13 +45,15 @@ fn is_due(backlog: Backlog, limits: &Limits) -> bool {
     backlog.entries > 0
         && (backlog.is_corrupt
             || backlog.entries >= limits.snapshot_every_entries
-            || backlog.bytes >= due_bytes(backlog.snapshot_bytes, limits)
+            || backlog.bytes >= due_bytes(backlog.state_bytes, limits)
             || backlog.age >= limits.snapshot_every)
 }
 
-fn due_bytes(snapshot_bytes: u64, limits: &Limits) -> u64 {
+/// A snapshot's cost depends on the size of the state. Its file can be many times smaller,
+/// because similar pods compress well.
+fn due_bytes(state_bytes: u64, limits: &Limits) -> u64 {
     let threshold_min = limits.snapshot_every_bytes;
-    snapshot_bytes.clamp(threshold_min, threshold_min.saturating_mul(LARGE_STATE_FACTOR_MAX))
+    state_bytes.clamp(threshold_min, threshold_min.saturating_mul(LARGE_STATE_FACTOR_MAX))
 }
 
 /// The log bytes to retain before a snapshot. A follower that lags by more than half the snapshot's
@@ -115,6 +118,7 @@ impl Compaction {
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut progress = Progress::new(self.clock.monotonic());
         let mut last_purged = None;
+        let mut state_bytes = 0;
         loop {
             ticker.tick().await;
             let purged = self.log.purged().map(|id| id.index);
@@ -123,15 +127,18 @@ impl Compaction {
             }
             let snapshot = self.covered_index();
             let now = self.clock.monotonic();
-            if progress.observe(snapshot, now) && self.purge(snapshot).await.is_err() {
-                return;
+            if progress.observe(snapshot, now) {
+                if self.purge(snapshot).await.is_err() {
+                    return;
+                }
+                state_bytes = self.state_bytes().await;
             }
             let applied = self.published.applied().borrow().log_id.map(|id| id.index);
             let Some(applied) = applied.filter(|applied| Some(*applied) > snapshot) else {
                 continue;
             };
             if progress.is_pending(now)
-                || !is_due(self.backlog(applied, &progress, now), &self.limits)
+                || !is_due(self.backlog(applied, state_bytes, &progress, now), &self.limits)
             {
                 continue;
             }
@@ -143,12 +150,18 @@ impl Compaction {
         }
     }
 
-    fn backlog(&self, applied: u64, progress: &Progress, now: Duration) -> Backlog {
+    fn backlog(
+        &self,
+        applied: u64,
+        state_bytes: u64,
+        progress: &Progress,
+        now: Duration,
+    ) -> Backlog {
         Backlog {
             entries: applied + 1 - progress.newest.map_or(0, |newest| newest + 1),
             bytes: self.log.bytes_after(progress.newest.unwrap_or_default()),
             age: progress.age(now),
-            snapshot_bytes: self.snapshot_bytes(),
+            state_bytes,
             is_corrupt: self
                 .published
                 .current_snapshot()
@@ -165,6 +178,13 @@ impl Compaction {
 
     fn snapshot_bytes(&self) -> u64 {
         self.published.current_snapshot().map_or(0, |(_, file)| file.len())
+    }
+
+    /// The size of the current state before compression. This visits every object.
+    async fn state_bytes(&self) -> u64 {
+        let view = self.published.view();
+        let measure = move || changelog::live_bytes(&view);
+        self.tasks.run_blocking("measure-state", measure).await.unwrap_or_default()
     }
 
     /// Deletes older snapshots whose subsequent log entries have been purged, because such
@@ -209,7 +229,7 @@ mod tests {
             ..Limits::default()
         };
         let age = Duration::from_secs(seconds);
-        let backlog = Backlog { entries, bytes, age, snapshot_bytes: 0, is_corrupt: false };
+        let backlog = Backlog { entries, bytes, age, state_bytes: 0, is_corrupt: false };
         assert_eq!(is_due(backlog, &limits), due, "{backlog:?}");
     }
 
@@ -226,8 +246,7 @@ mod tests {
         let limits = Limits { snapshot_every: Duration::from_secs(60), ..Limits::default() };
         let should_request = |progress: &Progress, now| {
             let age = progress.age(now);
-            let backlog =
-                Backlog { entries: 1, bytes: 1, age, snapshot_bytes: 0, is_corrupt: false };
+            let backlog = Backlog { entries: 1, bytes: 1, age, state_bytes: 0, is_corrupt: false };
             !progress.is_pending(now) && is_due(backlog, &limits)
         };
         let mut progress = Progress::new(Duration::ZERO);
@@ -253,7 +272,7 @@ mod tests {
                 entries: 8,
                 bytes: 0,
                 age: progress.age(now),
-                snapshot_bytes: 0,
+                state_bytes: 0,
                 is_corrupt: true,
             };
             !progress.is_pending(now) && is_due(backlog, &Limits::default())

@@ -234,7 +234,7 @@ pub struct Limits {
     /// Encoded bytes of recent entries that are kept in memory for replication and apply.
     pub cache_bytes: usize,
     /// Log bytes after which a snapshot of a small state is taken. For a larger state the threshold
-    /// is the size of the last snapshot, up to four times this value.
+    /// is its size at the last snapshot, up to four times this value.
     pub snapshot_every_bytes: u64,
     /// Entries after which a snapshot is taken.
     pub snapshot_every_entries: u64,

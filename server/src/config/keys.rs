@@ -117,7 +117,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "raft.snapshot_every_entries",
-        "log entries after which a snapshot is taken, 1000 to 10000000; default 200000. One is also taken after half an hour, and after 64 MiB of log or the size of the last snapshot, up to 256 MiB",
+        "log entries after which a snapshot is taken, 1000 to 10000000; default 200000. One is also taken after half an hour, and after 64 MiB of log or the size of the registry, up to 256 MiB",
     ),
     (
         "raft.keep_entries",
