@@ -408,7 +408,7 @@ bench-vms: deps tools
 
 # Measure the shipped build, and rewrite the tables of docs/benchmarks.md, or that of SECTION; needs root and an idle machine.
 bench-tables: deps production tools
-	docker=$$(./.ci/buildkit) && PATH=$$docker:$$PATH BOSS_CHAOS_BINARIES=$(CARGO_TARGET_DIR)/production \
+	peers=$$(./.ci/bench-peers) && PATH=$$peers:$$PATH BOSS_CHAOS_BINARIES=$(CARGO_TARGET_DIR)/production \
 	    chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
 
 # Compare the registry with etcd, which must be installed.

@@ -170,9 +170,7 @@ impl Docker {
 
     /// Builds a Docker CLI command.
     pub(super) fn command(&self, args: &[&str]) -> Command {
-        // Use Debian's CLI, which matches the daemon, even if another one is first in `PATH`.
-        let debian = Some("/usr/bin/docker").filter(|path| Path::new(path).exists());
-        let mut command = Command::new(debian.unwrap_or("docker"));
+        let mut command = Command::new("docker");
         command.args(["--host", &self.socket]).args(args).stdin(Stdio::null());
         command
     }
