@@ -14,9 +14,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 NUMBER = r"(?<![\w.])\d+(?:,\d{3})*(?:\.\d+)?"
 PLACEHOLDER = re.compile(r"\{(.+?)(?: #(\d+))?(?: /(\d+))?\}")
-NO_TABLE = "No figures are published yet.\n"
 # A note that the figures are from another build is replaced together with them.
-TABLE = re.compile(rf"^((?:\|.*\n)+)(?:\nOther build: .*\n)?|^{re.escape(NO_TABLE)}", re.MULTILINE)
+TABLE = re.compile(r"^((?:\|.*\n)+)(?:\nOther build: .*\n)?", re.MULTILINE)
 
 
 def sections(text: str) -> dict[str, str]:
@@ -57,7 +56,7 @@ def check(section: str, template: str) -> None:
     """Checks that the section's table differs from the template only in its figures."""
     table = TABLE.search(section)
     pattern = NUMBER.join(map(re.escape, PLACEHOLDER.split(template)[::4]))
-    if not table or not (table[0] == NO_TABLE or re.fullmatch(pattern, table[1])):
+    if not table or not re.fullmatch(pattern, table[1]):
         raise ValueError("its table differs from templates.txt; change both alike")
 
 
