@@ -3,6 +3,7 @@
 
 use std::{io, path::Path};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 
 use crate::root_dir::RootDir;
@@ -19,14 +20,14 @@ const SALT: &[u8] = b"Mighty Aphrodite";
 const ALIAS: &str = "boss-credential-proxy";
 
 pub(super) fn install(root_dir: &RootDir, certificate: &str, bundle: &str) {
-    let Ok(certificate) = pem::parse(certificate) else { return };
+    let Some(certificate) = decode_certificates(certificate).pop() else { return };
     for parent in PARENTS {
         for name in root_dir.subdirectories(parent).unwrap_or_default() {
             for suffix in ["lib/security", "jre/lib/security"] {
                 let dir = format!("{parent}/{name}/{suffix}");
                 if root_dir.find(Path::new(&dir)).is_ok() {
                     // Only this installation is affected by a failure.
-                    let _ = install_in(root_dir, &dir, certificate.contents(), bundle);
+                    let _ = install_in(root_dir, &dir, &certificate, bundle);
                 }
             }
         }
@@ -47,6 +48,19 @@ fn install_in(root_dir: &RootDir, dir: &str, certificate: &[u8], bundle: &str) -
     root_dir.write(path, &store.encode())
 }
 
+/// Returns the certificates of a PEM file, without damaged ones. The `pem` crate would reject the
+/// whole file, and would add 3 ms to each start for Debian's bundle.
+fn decode_certificates(pem: &str) -> Vec<Vec<u8>> {
+    let parts: Vec<&str> = pem.split('-').filter(|part| !part.is_empty()).collect();
+    let decode = |block: &[&str]| match block {
+        ["BEGIN CERTIFICATE", body, "END CERTIFICATE"] => {
+            STANDARD.decode(body.split_ascii_whitespace().collect::<String>()).ok()
+        }
+        _ => None,
+    };
+    parts.windows(3).filter_map(decode).collect()
+}
+
 #[derive(Default)]
 struct KeyStore {
     count: u32,
@@ -62,10 +76,8 @@ impl KeyStore {
 
     fn from_bundle(bundle: &str) -> Self {
         let mut store = Self::default();
-        let blocks = pem::parse_many(bundle).unwrap_or_default();
-        for (index, block) in blocks.iter().filter(|block| block.tag() == "CERTIFICATE").enumerate()
-        {
-            store.add(&format!("system-{index}"), block.contents());
+        for (index, certificate) in decode_certificates(bundle).iter().enumerate() {
+            store.add(&format!("system-{index}"), certificate);
         }
         store
     }
@@ -89,5 +101,34 @@ impl KeyStore {
             digest(&SHA1_FOR_LEGACY_USE_ONLY, &[&password[..], SALT, &bytes[..]].concat());
         bytes.extend_from_slice(checksum.as_ref());
         bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn block(label: &str, body: &str) -> String {
+        format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
+    }
+
+    #[test]
+    fn the_store_has_every_valid_certificate_of_a_bundle_that_was_edited_by_hand() {
+        let bundle = [
+            "# A comment\n".to_owned(),
+            block("CERTIFICATE", "Zmly\nc3Q="),
+            block("CERTIFICATE", "not base64!"),
+            block("X509 CRL", "bGlzdA=="),
+            block("CERTIFICATE", "  c2Vj\n  b25k ").replace('\n', "\r\n"),
+            "-----BEGIN CERTIFICATE-----\nY3V0\n".to_owned(),
+            // `cat` joins two lines if the first file does not end with a newline.
+            block("CERTIFICATE", "dGhpcmQ=").trim_end().to_owned(),
+            block("CERTIFICATE", "Zm91cnRo"),
+        ];
+        let mut expected = KeyStore::default();
+        for (index, certificate) in ["first", "second", "third", "fourth"].iter().enumerate() {
+            expected.add(&format!("system-{index}"), certificate.as_bytes());
+        }
+        assert_eq!(KeyStore::from_bundle(&bundle.concat()).entries, expected.entries);
     }
 }
