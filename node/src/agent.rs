@@ -351,6 +351,8 @@ pub async fn run(start: Startup) -> Result<(), Error> {
         result.is_ok() && (is_requested || shutdown::is_host_shutting_down().await);
     if is_host_shutdown {
         tracing::info!("the machine is shutting down: terminating pods");
+        // Heartbeats no longer matter, and systemd's timeout leaves no time to take turns.
+        crate::runtime::monitored::stop_limit::STOP_LIMIT.remove();
         engine.terminate_all(shutdown::GRACE_PERIOD_MAX).await;
     }
     let stops_sandboxes = is_host_shutdown

@@ -12,7 +12,7 @@ mod pod_hibernation;
 mod resize;
 mod retained_files;
 mod state;
-mod stop_limit;
+pub(crate) mod stop_limit;
 mod store;
 mod suspended;
 mod sweep;
@@ -253,7 +253,11 @@ impl Monitored {
             self.resume_for_stop(id, grace).await;
             self.request_stop(id, grace).await
         });
-        stop_limit::run_in_slot(&stop_limit::STOP_SLOTS, stop).await
+        // The stop of a sandbox that has exited only confirms that.
+        if self.read_exit(id).is_ok_and(|exit| exit.is_some()) {
+            return stop.await;
+        }
+        stop_limit::STOP_LIMIT.run(id, stop).await
     }
 
     async fn request_stop(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {

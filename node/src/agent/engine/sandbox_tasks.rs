@@ -568,16 +568,15 @@ async fn stop_all(
 /// Waits until the sandbox has exited, retrying while its state cannot be read.
 async fn wait_for_exit(runtime: &dyn Runtime, id: &SandboxId) -> Exit {
     loop {
-        match runtime.wait(id).await {
+        let error = match runtime.wait(id).await {
             Ok(exit) => return exit,
-            Err(error) => {
-                tracing::warn!(sandbox = %id, %error, "cannot determine the state of the sandbox")
-            }
-        }
+            Err(error) => error,
+        };
         if matches!(runtime.status(id).await, Ok(Status::Absent | Status::Prepared)) {
             let message = "the sandbox's directory was removed".to_owned();
             return Exit::new(ExitKind::Lost { message }, 0, 0);
         }
+        tracing::warn!(sandbox = %id, %error, "cannot determine the state of the sandbox");
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
