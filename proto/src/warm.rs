@@ -12,6 +12,8 @@ pub const LABEL: &str = "boss.dev/warm";
 pub const ANNOTATION: &str = "boss.dev/warm-sandboxes";
 /// The key in a quota's `status.used` that counts warm sandboxes. It exists if the namespace opts in.
 pub const QUOTA_USAGE: &str = "warm.pods";
+/// The key in a quota's `status.used` that counts queued pods, if there are any and the namespace opts in.
+pub const QUOTA_QUEUED: &str = "queued.pods";
 /// The lifetime of an unclaimed pod, and its longest grace period.
 pub const EXPIRY_SECONDS: u32 = 30;
 

@@ -51,6 +51,15 @@ pub fn describe(object: &v1::Object, events: &[v1::Event], now: u64) -> String {
             let status = serde_json::to_value(snapshot.status.clone().unwrap_or_default());
             page.block("Status", &manifest::value_to_yaml(&status.unwrap_or_default()));
         }
+        Some(Body::ResourceQuota(quota)) => {
+            let v1::ResourceQuotaStatus { hard, used } = quota.status.clone().unwrap_or_default();
+            let row = |(resource, used): (String, String)| {
+                let hard = hard.get(&resource).cloned().unwrap_or_default();
+                vec![resource, used, hard]
+            };
+            let rows: Vec<_> = used.into_iter().map(row).collect();
+            page.block("Usage", &super::plain(&["RESOURCE", "USED", "HARD"], &rows));
+        }
         Some(Body::Service(service)) => service_lines(&mut page, service),
         Some(Body::Custom(custom)) => {
             if let Ok(status) = serde_json::from_slice::<Value>(&custom.status) {

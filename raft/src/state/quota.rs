@@ -96,6 +96,12 @@ impl QuotaLedger {
         let after = after.map(|record| &*record.object);
         self.shared.change(&key.namespace, before, after);
         self.change_account(&key.namespace, before, after);
+        let queued = [before, after].map(|object| object.is_some_and(warm::is_queued));
+        if queued[0] != queued[1] {
+            let [before, after] = queued
+                .map(|is_queued| Measure::from_iter(is_queued.then_some((QuotaResource::Pods, 1))));
+            self.change_usage(&warm::queue_account(&key.namespace), before, after);
+        }
         let [before, after] =
             [before, after].map(|object| object.filter(|object| warm::is_warm(object)));
         if before.or(after).is_some() {
@@ -324,6 +330,11 @@ impl QuotaLedger {
         if let Some(status) = quota.status.as_mut().filter(|_| allows_warm) {
             let count = self.used(&warm::account(&record.key.namespace), QuotaResource::Pods);
             status.used.insert(boss_proto::warm::QUOTA_USAGE.to_owned(), count.to_string());
+            let queued =
+                self.used(&warm::queue_account(&record.key.namespace), QuotaResource::Pods);
+            if queued > 0 {
+                status.used.insert(boss_proto::warm::QUOTA_QUEUED.to_owned(), queued.to_string());
+            }
         }
         Record::new(object)
     }

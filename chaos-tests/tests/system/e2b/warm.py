@@ -126,6 +126,16 @@ class Warm(unittest.TestCase):
         self.assertNotIn("deletionTimestamp", unclaimed(307)[name]["metadata"])
         self.assertRaisesRegex(Exception, "(?i)timed? ?out", self.create, 307, request_timeout=1)
 
+    def test_a_claim_does_not_overtake_a_queued_pod(self):
+        self.opt_in(100)
+        hard = {"requests.memory": "1Gi"}
+        self.apply({"kind": "ResourceQuota", "metadata": {"name": "memory"}, "spec": {"hard": hard}})
+        self.warm_up(330)
+        container = {"name": "main", "image": "localhost/python:latest", "resources": {"requests": {"memory": "1Gi"}}}
+        self.apply({"kind": "Pod", "metadata": {"name": "large"}, "spec": {"containers": [container], "queue": {}}})
+        self.assertRaisesRegex(Exception, "(?i)timed? ?out", self.create, 330, request_timeout=1)
+        self.assertRegex(bossctl("describe", "quota", "memory"), r"queued.pods +\d +-\s+requests.memory +\d+Mi +1Gi")
+
     def test_a_namespace_with_a_quota_gets_none_by_default(self):
         self.apply({"kind": "ResourceQuota", "metadata": {"name": "pods"}, "spec": {"hard": {"pods": "100"}}})
         for _ in range(8):

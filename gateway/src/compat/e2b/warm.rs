@@ -16,7 +16,7 @@ use boss_proto::{
     lifetime::{self, ExpiryAction},
     object::Resource,
     snapshots, v1,
-    warm::{EXPIRY_SECONDS, LABEL as WARM_LABEL, QUOTA_USAGE},
+    warm::{EXPIRY_SECONDS, LABEL as WARM_LABEL, QUOTA_QUEUED, QUOTA_USAGE},
 };
 use futures_util::FutureExt;
 use prost::Message;
@@ -161,16 +161,23 @@ async fn dry_run(client: &Client, pod: &v1::Pod) -> Option<v1::Pod> {
     v1::Pod::try_from_object(admitted).ok()
 }
 
+/// Whether the namespace has no quota, or has opted in and has no queued pods. Older servers would
+/// reject requested pods for the quota that a warm pod uses, and a claim would overtake the queue.
+async fn do_quotas_allow(client: &Client, namespace: &str) -> bool {
+    let allows = |quota: &v1::ResourceQuota| {
+        quota.status.as_ref().is_some_and(|status| {
+            status.used.contains_key(QUOTA_USAGE) && !status.used.contains_key(QUOTA_QUEUED)
+        })
+    };
+    let quotas = client.api::<v1::ResourceQuota>(namespace).list().boxed().await;
+    quotas.is_ok_and(|quotas| quotas.items.iter().all(allows))
+}
+
 /// Starts a pod, and returns its name. No request waits for it, so failures are not reported.
 async fn start(api: Api, client: Client, mut pod: v1::Pod) -> Option<String> {
     tokio::time::sleep(START_DELAY).await;
     let metadata = pod.metadata.as_mut()?;
-    // Older servers would accept the pod, and then reject requested pods for the quota that it uses.
-    let quotas = client.api::<v1::ResourceQuota>(&*metadata.namespace).list().boxed().await.ok()?;
-    let has_opted_in = |quota: &v1::ResourceQuota| {
-        quota.status.as_ref().is_some_and(|status| status.used.contains_key(QUOTA_USAGE))
-    };
-    if !quotas.items.iter().all(has_opted_in) {
+    if !do_quotas_allow(&client, &metadata.namespace).await {
         return None;
     }
     metadata.name = random_id(&api);
@@ -197,12 +204,19 @@ async fn update(call: &RestRequest, warm: &Sandbox, requested: &v1::Pod) -> Opti
     let client = &call.caller.client;
     // The cluster notices a lost node only after seconds, so ask the node itself.
     let checks = async {
-        tokio::join!(dry_run(client, requested), warm.pod().boxed(), warm.commands().boxed())
+        let quotas = do_quotas_allow(client, &call.caller.namespace);
+        tokio::join!(
+            dry_run(client, requested),
+            warm.pod().boxed(),
+            warm.commands().boxed(),
+            quotas
+        )
     };
-    let (admitted, stored, commands) = timeout(CHECK_TIMEOUT, checks).await.ok()?;
+    let (admitted, stored, commands, is_allowed) = timeout(CHECK_TIMEOUT, checks).await.ok()?;
     let admitted = admitted?;
     let mut pod = stored.ok()?;
-    let is_usable = commands.ok()?.is_empty()
+    let is_usable = is_allowed
+        && commands.ok()?.is_empty()
         && PodPhase::of(&pod) == PodPhase::Running
         && lifetime::suspension(&pod).is_none()
         && pod.metadata.as_ref()?.deletion_timestamp.is_none()

@@ -1,7 +1,7 @@
 //! The quota rules for warm sandboxes. One must fit beside all other pods, but other pods need not
 //! fit beside it. See docs/decisions/0203-work-for-each-sandbox.md.
 
-use boss_proto::{key::Key, kind::Kind, v1::Object, warm};
+use boss_proto::{key::Key, kind::Kind, queue, v1::Object, warm};
 
 use super::{ObjectChange, measure};
 use crate::state::{Registry, Rejection, version::WARM_SANDBOXES};
@@ -9,6 +9,15 @@ use crate::state::{Registry, Rejection, version::WARM_SANDBOXES};
 /// The ledger's name for the part of a namespace's usage that is warm. No namespace has this name.
 pub(super) fn account(namespace: &str) -> String {
     format!("{namespace}/warm")
+}
+
+/// The ledger's name for the number of a namespace's queued pods, which a claim must not overtake.
+pub(super) fn queue_account(namespace: &str) -> String {
+    format!("{namespace}/queued")
+}
+
+pub(super) fn is_queued(object: &Object) -> bool {
+    measure::pod(object).and_then(queue::request).is_some()
 }
 
 pub(super) fn is_warm(object: &Object) -> bool {
