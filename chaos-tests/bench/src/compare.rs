@@ -3,10 +3,19 @@
 //! The harness finds the binaries through an environment variable, so each round is a child process
 //! that runs [`sample`] on fresh clusters.
 
-use std::{collections::BTreeMap, env, fmt, fs, path::Path, process::Command, time::Duration};
+use std::{
+    collections::BTreeMap,
+    env,
+    error::Error,
+    fmt, fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
-use boss_chaos_tests::{measure::Latencies, proc::load_average};
+use boss_chaos_tests::{binaries, measure::Latencies, proc::load_average};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 
 pub use crate::scenarios::sample;
 
@@ -34,33 +43,49 @@ pub struct Comparison {
 
 /// Runs `rounds` rounds of each build. `release` is the directory with the release's binaries.
 pub fn compare(release: &Path, rounds: usize) -> Result<Comparison, String> {
+    let copy_failed = |error| format!("cannot copy the binaries: {error}");
+    let release = copy_binaries(|program| Ok(release.join(program))).map_err(copy_failed)?;
+    let current = copy_binaries(|program| Ok(binaries::find(program)?)).map_err(copy_failed)?;
     let mut comparison = Comparison::default();
     for round in 0..rounds {
         // The order alternates, so that a drift of the machine's speed affects both builds alike.
         for is_release in [round % 2 == 0, round % 2 != 0] {
             if is_release {
-                comparison.release.push(run_round(Some(release))?);
+                comparison.release.push(run_round("the release", release.path())?);
             } else {
-                comparison.current.push(run_round(None)?);
+                comparison.current.push(run_round("this build", current.path())?);
             }
         }
     }
     Ok(comparison)
 }
 
-fn run_round(binaries: Option<&Path>) -> Result<Sample, String> {
-    let run = || -> Result<Sample, Box<dyn std::error::Error>> {
+/// Copies a build to a new directory. A binary starts up to 1 ms slower if the page cache got it in
+/// small pieces, which would look like a difference between the builds.
+fn copy_binaries(
+    find: impl Fn(&'static str) -> Result<PathBuf, Box<dyn Error>>,
+) -> Result<TempDir, Box<dyn Error>> {
+    let dir = tempfile::tempdir()?;
+    for program in ["boss-server", "boss-node", "boss-guest", "bossctl"] {
+        let source = find(program)?;
+        fs::copy(&source, dir.path().join(program))
+            .map_err(|error| format!("{}: {error}", source.display()))?;
+    }
+    Ok(dir)
+}
+
+fn run_round(build: &str, binaries: &Path) -> Result<Sample, String> {
+    let run = || -> Result<Sample, Box<dyn Error>> {
         let results = tempfile::NamedTempFile::new()?;
         let mut command = Command::new(env::current_exe()?);
         command.arg("sample").arg("--json").arg(results.path());
-        command.envs(binaries.map(|dir| ("BOSS_CHAOS_BINARIES", dir)));
+        command.env("BOSS_CHAOS_BINARIES", binaries);
         let output = command.output()?;
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into());
         }
         Ok(serde_json::from_slice(&fs::read(results.path())?)?)
     };
-    let build = if binaries.is_some() { "the release" } else { "this build" };
     run().map_err(|error| format!("a round of {build} failed: {error}"))
 }
 
