@@ -45,12 +45,42 @@ async fn two_hundred_replicas_are_spread_over_twenty_simulated_nodes() {
 }
 
 mod long {
+    use boss_client::{Query, watch::Item};
+    use boss_proto::{intent::PodPhase, kind::Kind, object::Resource};
+
+    use super::*;
+
     /// The scheduler's target is 1,000 pods per second. The limit here allows for a debug build on
     /// a busy host.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_thousand_replicas_are_placed_on_a_hundred_simulated_nodes() {
-        let elapsed_ms = super::schedule_replicas(1_000, 100).await;
+        let elapsed_ms = schedule_replicas(1_000, 100).await;
         assert!(elapsed_ms < 45_000, "scheduling took {elapsed_ms} ms");
+    }
+
+    /// The pods take several log entries, so some are in flight when the first is applied.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_that_dies_while_it_creates_replicas_leaves_no_surplus() {
+        let spec = Spec { servers: 3, nodes: 20, profile: "standard", ..Spec::default() };
+        let (mut cluster, _nodes) = Cluster::start_with_simulated_nodes(spec).await;
+        let leader = cluster.leader().await;
+        let mut watch = cluster.client(leader % 3 + 1).watch(Query::all(Kind::Pod));
+        watch.next().await.expect("the first item is the empty list");
+        cluster.admin().create(deployment("web", 1_000)).await.expect("the create succeeds");
+        let (mut created, mut running) = (BTreeSet::new(), BTreeSet::new());
+        while running.len() < 1_000 {
+            let item = tokio::time::timeout(Duration::from_secs(60), watch.next()).await;
+            let item = item.expect("the pods keep changing").expect("the watch continues");
+            let Item::Event { object, .. } = item else { continue };
+            if created.is_empty() {
+                cluster.kill_server(leader);
+            }
+            let pod = Pod::try_from_object(object).expect("the object is a pod");
+            let name = pod.metadata.clone().unwrap_or_default().name;
+            running.extend((PodPhase::of(&pod) == PodPhase::Running).then(|| name.clone()));
+            created.insert(name);
+        }
+        assert_eq!(created.len(), 1_000);
     }
 }
 

@@ -16,7 +16,7 @@ use boss_raft::{
     Handle, WatchError, WatchFilter, Watcher,
     state::{Outcome, Record, View, rbac::SERVERS_GROUP},
 };
-use futures_util::{FutureExt, future::select_all};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::select_all, stream};
 
 use super::{driver::Error, failures::Failures, was_written};
 use crate::writes;
@@ -72,6 +72,12 @@ impl Write {
     #[must_use]
     pub(crate) fn on_behalf_of(self, record: &Record, reason: &'static str) -> Self {
         Self { subject: Some((record.key.clone(), reason)), ..self }
+    }
+
+    /// Whether the write creates a pod.
+    pub(crate) fn creates_pod(&self) -> bool {
+        let Some(Action::Create(create)) = &self.action else { return false };
+        create.object.as_ref().and_then(Object::kind) == Some(Kind::Pod)
     }
 
     /// Returns what the write does, and to which object.
@@ -320,12 +326,18 @@ impl Leader {
         &self,
         groups: impl Iterator<Item = Vec<Operation>>,
     ) -> Result<Vec<Outcome>, Error> {
-        let mut outcomes = Vec::new();
-        let entries = into_entries(&self.view(), groups);
-        for entry in entries {
-            outcomes.extend(self.handle.propose(entry).await?);
-        }
-        Ok(outcomes)
+        self.commit_pipelined(groups, 1).await
+    }
+
+    /// Like [`Self::commit`], with up to `depth` entries in flight. After an error, later entries
+    /// than the failed one may still be committed.
+    pub(crate) async fn commit_pipelined(
+        &self,
+        groups: impl Iterator<Item = Vec<Operation>>,
+        depth: usize,
+    ) -> Result<Vec<Outcome>, Error> {
+        let entries = stream::iter(into_entries(&self.view(), groups));
+        Ok(entries.map(|entry| self.handle.propose(entry)).buffered(depth).try_concat().await?)
     }
 
     /// Waits until every earlier proposal has either been applied locally or can never be

@@ -13,6 +13,9 @@ use crate::{
 
 /// The number of pods placed before yielding to other tasks.
 const PLACEMENT_BATCH_SIZE: usize = 32;
+/// The entries of new pods that are in flight. With one, each would wait for the status reports of
+/// the previous one. Other writes wait for at most this many.
+const POD_ENTRIES_IN_FLIGHT: usize = 4;
 
 /// Commits the writes, and returns one outcome for each, in order.
 pub(super) async fn commit(
@@ -21,6 +24,9 @@ pub(super) async fn commit(
     view: &View,
     writes: Vec<Write>,
 ) -> Result<Vec<Outcome>, Error> {
+    // A write may rely on an earlier one, unless that creates a pod.
+    let is_independent = writes.iter().rev().skip(1).all(Write::creates_pod);
+    let depth = if is_independent { POD_ENTRIES_IN_FLIGHT } else { 1 };
     let mut groups = Vec::with_capacity(writes.len());
     let mut placements = Vec::with_capacity(writes.len());
     for (index, write) in writes.into_iter().enumerate() {
@@ -33,7 +39,7 @@ pub(super) async fn commit(
             tokio::task::yield_now().await;
         }
     }
-    let mut outcomes = leader.commit(groups.into_iter()).await?.into_iter();
+    let mut outcomes = leader.commit_pipelined(groups.into_iter(), depth).await?.into_iter();
     let write_outcomes = placements.into_iter().map_while(|placed| {
         let outcome = outcomes.next()?;
         if let Some(placed) = placed {
