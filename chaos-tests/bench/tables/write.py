@@ -14,8 +14,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 NUMBER = r"(?<![\w.])\d+(?:,\d{3})*(?:\.\d+)?"
 PLACEHOLDER = re.compile(r"\{(.+?)(?: #(\d+))?(?: /(\d+))?\}")
-# A note that the figures are from another build is replaced together with them.
-TABLE = re.compile(r"^((?:\|.*\n)+)(?:\nOther build: .*\n)?", re.MULTILINE)
+TABLE = re.compile(r"^((?:\|.*\n)+)", re.MULTILINE)
 
 
 def sections(text: str) -> dict[str, str]:
