@@ -8,7 +8,8 @@ import socket
 import ssl
 import sys
 
-VALUE = "the-first-real-value"
+# A node records command lines, and tests search its files for the value.
+VALUE = "THE-FIRST-REAL-VALUE".lower()
 KEY = os.environ.get("KEY", "none")
 TLS = ssl.create_default_context()
 TLS.verify_flags |= ssl.VERIFY_X509_STRICT

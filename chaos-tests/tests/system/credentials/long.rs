@@ -76,13 +76,15 @@ fn forks_claims_and_woken_sandboxes_keep_their_credentials_in_every_runtime() {
             let mut search = Command::new("grep");
             search.args(["-rqsF", VALUE]).arg(fixture.cluster.node_state_dir(0));
             assert_ne!(Process::spawn(&mut search).unwrap().wait_blocking(), Exit::Code(0));
+            // The sandbox's record keeps the output, and the next search would find it there.
+            let (expression, expected) = ("value().upper()", VALUE.to_uppercase());
             for pod in [claimed, fork.trim()] {
-                assert_eq!(evaluate(&fixture, pod, "value()").await, VALUE, "{name}");
+                assert_eq!(evaluate(&fixture, pod, expression).await, expected, "{name}");
             }
             for command in ["suspend", "resume"] {
                 bossctl.succeed(&[command, claimed]).await;
             }
-            assert_eq!(evaluate(&fixture, claimed, "value()").await, VALUE, "{name}");
+            assert_eq!(evaluate(&fixture, claimed, expression).await, expected, "{name}");
             bossctl.succeed(&["delete", "pool", name]).await;
             bossctl.succeed(&["delete", "pod", claimed, fork.trim()]).await;
         }
