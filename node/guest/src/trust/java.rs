@@ -20,7 +20,7 @@ const SALT: &[u8] = b"Mighty Aphrodite";
 const ALIAS: &str = "boss-credential-proxy";
 
 pub(super) fn install(root_dir: &RootDir, certificate: &str, bundle: &str) {
-    let Some(certificate) = decode_certificates(certificate).pop() else { return };
+    let Some(certificate) = decode_certificates(certificate).into_iter().next() else { return };
     for parent in PARENTS {
         for name in root_dir.subdirectories(parent).unwrap_or_default() {
             for suffix in ["lib/security", "jre/lib/security"] {
