@@ -1,4 +1,4 @@
-# Builds the output of `make dist` for a tag such as v0.5.0, and publishes it as a GitHub release.
+# Builds the output of `make dist` for a tag such as v0.6.0, and publishes it as a GitHub release.
 name: Release
 
 on:
