@@ -74,11 +74,11 @@ deps:
 	@./.ci/deps test
 	@./.ci/test-tools
 
-# The binaries that clusters run. The test tools take far longer to build, so only targets that need them build them.
+# The binaries that clusters run. Only `build` makes them with optimization: other packages on the command line would
+# give their dependencies other features, such as tokio's paused clock.
 PROGRAMS := --package boss-server --package boss-node --package boss-guest --package bossctl --bins
-TOOLS := $(PROGRAMS) --package boss-chaos-tests --package boss-bench
 
-# Build the binaries with optimization.
+# Build the binaries with optimization. These are the ones that are packaged, measured and tested for a release.
 build: build-deps
 	$(CARGO) build --locked --release $(PROGRAMS)
 
@@ -96,37 +96,28 @@ WASM := --locked --manifest-path node/wasm/Cargo.toml --target-dir $(CARGO_TARGE
 # Build boss-wasm, which nodes need for the class wasm, and put it beside boss-node.
 wasm: build-deps
 	$(CARGO) build --release $(WASM)
-	for dir in quick debug release production; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
+	for dir in quick debug release; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
 
 # boss-wasm is included if `make wasm` has built it.
 install: build
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(addprefix $(RELEASE)/,bossctl boss-server boss-node boss-guest) \
 	    $(wildcard $(RELEASE)/boss-wasm) packaging/boss-vm-setup packaging/boss-local-nodes
 
-# Report a missing tool before the long build.
-dist-deps:
-	@packaging/dist --check
-
 # Build the archive, packages and OCI images in DIST; FROM=DIR packages prebuilt binaries, and MACOS=1 adds
-# bossctl for macOS.
-dist: dist-deps $(if $(FROM),,production)
+# bossctl for macOS. A missing tool is reported before the long build.
+dist:
+	@packaging/dist --check
+	$(if $(FROM),,$(MAKE) build wasm)
 	$(if $(MACOS),packaging/cross-build aarch64-apple-darwin --release)
-	packaging/dist $(or $(FROM),$(CARGO_TARGET_DIR)/production) $(DIST)
+	packaging/dist $(or $(FROM),$(RELEASE)) $(DIST)
 dist: export MACOS_BOSSCTL = $(if $(MACOS),$(CARGO_TARGET_DIR)/cross/aarch64-apple-darwin/release/bossctl)
 
-# Build the binaries and the benchmark and chaos tools.
-tools: build-deps
-	$(CARGO) build --locked --release $(TOOLS)
+# An alias of `make build wasm`.
+production: build wasm
 
-# Build into `production` and `production/static`, with link-time optimization, and profile-guided optimization for the server.
-production: export RUSTC_WRAPPER := $(CURDIR)/packaging/static-rustc
-production: build-deps wasm
-	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin boss-guest --bin bossctl
-	packaging/pgo/build-server
-	cd $(CARGO_TARGET_DIR)/production && for program in boss-server boss-node bossctl; do \
-	    objcopy --only-keep-debug $$program $$program.debug && \
-	    objcopy --strip-debug --add-gnu-debuglink=$$program.debug $$program || exit 1; \
-	done
+# Build the binaries and the benchmark and chaos tools. Naming each tool keeps Cargo from replacing the binaries.
+tools: build
+	$(CARGO) build --locked --release --workspace $(addprefix --bin boss-,bench chaos disk janitor relay)
 
 # Start 3 servers and a node here, run the example pod, stay up until Ctrl-C.
 run: quick
@@ -357,7 +348,7 @@ test-systemd: build
 
 # Simulate the whole control plane with SEEDS seeds starting at FIRST, or one SEED with its log.
 simulate:
-	$(CARGO) build --locked --release -p boss-chaos-tests --bin boss-chaos --bin boss-simulate
+	$(CARGO) build --locked --release --workspace --bin boss-chaos --bin boss-simulate
 	$(if $(SEED),$(RELEASE)/boss-simulate --seed $(SEED) --log,$(RELEASE)/boss-chaos simulate --seeds $(SEEDS) --first $(FIRST) --jobs $$(nproc))
 
 # Build binaries with the deliberate bugs. The feature affects only the workspace crates, so both builds share a
@@ -397,9 +388,9 @@ fuzz: build-deps
 # Compare this build with the last release in alternating rounds; needs root and an idle machine.
 # Incremental builds run slower, and the release is not one.
 bench-compare: export CARGO_INCREMENTAL := 0
-bench-compare: deps
+bench-compare: deps $(if $(filter dev,$(BENCH_PROFILE)),,tools)
+	$(if $(filter dev,$(BENCH_PROFILE)),$(CARGO) build --locked --workspace --bins)
 	release=$$(./.ci/release $(BENCH_PROFILE)) && \
-	    $(CARGO) build --locked --profile $(BENCH_PROFILE) --workspace --bins && \
 	    $(if $(filter dev,$(BENCH_PROFILE)),$(DEBUG),$(RELEASE))/boss-bench compare --release $$release --rounds $(ROUNDS)
 
 # Print the time to boot a microVM and run a command, with KVM if it works here; needs root.
@@ -407,9 +398,8 @@ bench-vms: deps tools
 	$(RELEASE)/boss-bench vms
 
 # Measure the shipped build, and rewrite the tables of docs/benchmarks.md, or that of SECTION; needs root and an idle machine.
-bench-tables: deps production tools
-	peers=$$(./.ci/bench-peers) && PATH=$$peers:$$PATH BOSS_CHAOS_BINARIES=$(CARGO_TARGET_DIR)/production \
-	    chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
+bench-tables: deps tools wasm
+	peers=$$(./.ci/bench-peers) && PATH=$$peers:$$PATH chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
 
 # Compare the registry with etcd, which must be installed.
 bench-etcd: tools

@@ -8,11 +8,10 @@ default_url=''
 
 usage() {
     cat <<END
-Usage: install.sh [--url URL] [--prefix DIR] [--static]
+Usage: install.sh [--url URL] [--prefix DIR]
 
   --url URL     The directory with SHA256SUMS and the archives (BOSS_DOWNLOAD_URL${default_url:+; default $default_url})
   --prefix DIR  Where to install (default /usr/local)
-  --static      Install the statically linked programs (default on Linux without glibc 2.34 or later)
 END
 }
 
@@ -21,7 +20,6 @@ fail() { printf 'error: %s\n' "$1" >&2 && exit "${2:-1}"; }
 parse_arguments() {
     url=${BOSS_DOWNLOAD_URL:-$default_url}
     prefix=/usr/local
-    static=false
     while [ $# -gt 0 ]; do
         case $1 in
         --url=?*) url=${1#*=} ;;
@@ -31,7 +29,7 @@ parse_arguments() {
             if [ "$1" = --url ]; then url=$2; else prefix=$2; fi
             shift
             ;;
-        --static) static=true ;;
+        --static) fail "there is no static archive: without glibc 2.34 or later, use the container images" 2 ;;
         -h | --help) usage && exit ;;
         *) fail "unknown argument $1; see --help" 2 ;;
         esac
@@ -58,8 +56,6 @@ fetch_archive() {
     platform=$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
     # Under Rosetta, uname reports the emulated CPU.
     [ "$platform" != darwin-amd64 ] || [ "$(sysctl -n hw.optional.arm64 2>/dev/null)" != 1 ] || platform=darwin-arm64
-    case $(getconf GNU_LIBC_VERSION 2>/dev/null) in 'glibc 2.3'[4-9]* | 'glibc 2.'[4-9][0-9]*) ;; *) static=true ;; esac
-    if $static && [ "${platform%-*}" = linux ]; then platform=$platform-static; fi
     download SHA256SUMS
     grep -Eq '^[0-9a-f]{64} ' "$work/SHA256SUMS" || fail "SHA256SUMS contains no checksums: check the URL"
     grep -Ex "[0-9a-f]{64}  boss-[0-9][0-9A-Za-z.+-]*-$platform\.tar\.gz" "$work/SHA256SUMS" >"$work/entry" ||
@@ -114,7 +110,7 @@ install_archive() {
         sort >"$work/paths"
     for_each_path stage || fail "cannot write to $prefix: use sudo, free disk space, or pass another --prefix"
     version=$("$prefix/bin/bossctl.new-$$" --version) ||
-        fail "the programs do not run on this machine: try --static, and check that $prefix is not mounted noexec"
+        fail "the programs do not run on this machine: on Linux they need glibc 2.34 or later and libgcc_s, and $prefix must not be mounted noexec"
     trap '' HUP INT TERM
     if ! for_each_path replace; then
         failed=$prefix/${path#./}

@@ -38,7 +38,6 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends binutils ca-certificates libc6-dev nftables python3-venv rpm
           rustup toolchain install
-          rustup component add llvm-tools
           rustup target add aarch64-apple-darwin
       - name: Check that the tag names the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
@@ -48,10 +47,6 @@ jobs:
         run: make dist CRIU_SOURCE=1 DOWNLOAD_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
       - name: Install the archive
         run: sh dist/install.sh --url "file://$PWD/dist"
-      - name: Check that the static programs need no library
-        run: |
-          sh dist/install.sh --url "file://$PWD/dist" --static
-          for program in bossctl boss-server boss-node; do chroot /usr/local/bin "/$program" --version; done
       - uses: actions/upload-artifact@v5
         with:
           name: ${{ matrix.platform }}
