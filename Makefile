@@ -24,6 +24,8 @@ PREFIX ?= /usr/local
 # The Cargo profile of `make bench-compare`: release or dev.
 BENCH_PROFILE ?= release
 ROUNDS ?= 5
+# The results, logs and packages of `make release-check`.
+RESULTS ?= $(CARGO_TARGET_DIR)/release-check
 
 RELEASE := $(CARGO_TARGET_DIR)/release
 DEBUG := $(CARGO_TARGET_DIR)/debug
@@ -33,7 +35,7 @@ CARGO := cargo
 
 .DEFAULT_GOAL := help
 # No target is a file.
-.PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
+.PHONY: $(shell sed -n 's/^\([a-z][a-z0-9 -]*\):.*/\1/p' $(MAKEFILE_LIST))
 
 define HELP
 Try it
@@ -49,6 +51,7 @@ Develop
   reference      Generate docs/reference from the code
   console        Build the web console
 Test more (root)
+  release-check  Run all that a release must pass, or only STAGE; resumes where it stopped
   test-long      Run the upgrade, long, emulated host and package tests
   upgrade        Upgrade a cluster from the last release, under load
   chaos          Inject faults for MINUTES, and check the histories
@@ -126,7 +129,7 @@ run: quick
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
 # Docker, podman and gVisor, as .ci/test-tools unpacks them.
-test test-long test-emulated-host test-packages: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
+test release-check test-long test-emulated-host: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
 # The same generated inputs in every run; `make test PROPTEST_RNG_SEED=$RANDOM` tries others.
 test: export PROPTEST_RNG_SEED ?= 1
 
@@ -146,64 +149,13 @@ upgrade: deps
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked \
 	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
 
-# Run the upgrade and the long matrices, and compare the REST API with a real kube-apiserver; needs root.
-test-long: deps upgrade
-	./.ci/kubernetes
-	./.ci/kubernetes-programs
-	./.ci/harnesses
-	$(MAKE) programs
-	./.ci/desktop $(DEBUG)/bossctl
-	./.ci/frameworks
-	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-node) and test(/(^|::)long::/)'
-	$(CARGO) nextest run --locked --ignore-default-filter -E 'not package(boss-node) and test(/(^|::)long::/)'
-	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
-	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
-	$(MAKE) explore MINUTES=20
-	$(DEBUG)/boss-chaos explore --minutes 10 --steps 15 --timeout 180 --microvms
-	$(MAKE) test-dist
-	$(MAKE) test-emulated-host
-
-# What runs on the emulated host, as nextest filters: with two CPUs, and with one that seems fast.
-ON_CGROUP_V2 := package(boss-node) and test(/^conformance::providers::(process|container|oci)::/) and not test(/::long::/)
-# Before Linux 6.16, containers read lazily loaded images through loop devices.
-LAZY_IMAGES := package(boss-chaos-tests) and test(/^images::lazy::/) and not test(/::long::/)
-ON_KVM := (package(boss-chaos-tests) and test(/::kvm::/)) or (package(boss-node) and test(/^conformance::providers::vm::.*::the_short_set/))
-
-# Test the providers, and explore, on an emulated host with cgroup v2 and KVM; needs root.
-test-emulated-host: deps build
-	chaos-tests/emulated-host/test '$(ON_CGROUP_V2)'
-	chaos-tests/emulated-host/test --fast-cpu '$(ON_KVM) or ($(LAZY_IMAGES))'
-	$(CARGO) build --locked --workspace --bins
-	chaos-tests/emulated-host/run chaos-tests/memory/pressure.py $(RELEASE) $(CARGO_TARGET_DIR)/tools/criu/criu
-	chaos-tests/emulated-host/run --fast-cpu chaos-tests/emulated-host/overlay-defaults $(DEBUG)
-	cd $(CARGO_TARGET_DIR)/tools && { test -d apparmor || { apt-get download apparmor && dpkg -x apparmor_*.deb apparmor; }; }
-	chaos-tests/emulated-host/run --fast-cpu chaos-tests/emulated-host/apparmor $(DEBUG) $(CARGO_TARGET_DIR)/tools
-	chaos-tests/emulated-host/run --fast-cpu $(DEBUG)/boss-chaos explore --minutes 0 --steps 15 --timeout 180 --shrink 0 --out /tmp/reports
-
-# Test every way to install Boss, outside the checkout; needs root.
-test-dist: test-install-script test-packages test-cargo
-
-# Lint the release scripts and workflow, and test install.sh against a local server.
-test-install-script:
-	packaging/test/lint
-	packaging/test/install-script
-
-DIST_TEST := $(CARGO_TARGET_DIR)/dist-test
-
-# Install, upgrade and remove the packages on fresh Debian machines; needs root.
-test-packages: deps $(if $(FROM),,programs)
-ifeq ($(FROM),)
-	$(CARGO) build $(WASM)
-	mkdir -p $(DIST_TEST)/programs
-	ln -sf $(addprefix $(DEBUG)/,bossctl boss-server boss-node boss-guest) $(CARGO_TARGET_DIR)/wasm/debug/boss-wasm $(DIST_TEST)/programs/
-endif
-	@./.ci/deps test-packages
-	LEVEL=1 packaging/dist $(or $(FROM),$(DIST_TEST)/programs) $(DIST_TEST)/dist
-	packaging/test/packages $(DIST_TEST)/dist
-
-# Try `cargo install --git`, and a program that depends on boss-client, with a clone of HEAD.
-test-cargo: build-deps
-	packaging/test/cargo
+# Run all that a release must pass, or the stages in STAGE, except those that have passed unless FORCE=1; needs root.
+# test-long and test-emulated-host are parts of it.
+release-check test-long test-emulated-host:
+	@PYTHONPATH=$(CURDIR)/packaging exec python3 -B -m release_check '$(RESULTS)' --stage '$(STAGE)' $(if $(FORCE),--force)
+test-long: STAGE = upgrade long-* kubernetes explore-* install-script packages cargo-install emulated-*
+test-emulated-host: STAGE = emulated-*
+test-long test-emulated-host: FORCE = 1
 
 AARCH64 := $(CARGO_TARGET_DIR)/cross/aarch64-unknown-linux-gnu/quick
 
@@ -232,7 +184,7 @@ security:
 
 PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
 
-# Lint the Python files, and check their types. Scenario scripts need no annotations, and import from their own directory.
+# Lint the Python files, check their types, and test the release check. Scenario scripts need no annotations, and import from their own directory.
 python: check-deps
 	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
 	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
@@ -246,6 +198,8 @@ python: check-deps
 	    $(PYTHON_TOOLS)/mypy --check-untyped-defs --ignore-missing-imports --cache-dir $(PYTHON_TOOLS)/../cache $$directory/*.py || exit; \
 	done
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null --ignore-missing-imports chaos-tests/tests/system/e2b/webhooks.py
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null packaging/release_check
+	PYTHONPATH=$(CURDIR)/packaging python3 -B -m unittest --quiet release_check.test_check
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
 

@@ -1,4 +1,4 @@
-# Builds the output of `make dist` for a tag such as v0.6.0, and publishes it as a GitHub release.
+# Runs the release check for a tag such as v0.6.0, and publishes the packages that it has tested as a GitHub release.
 name: Release
 
 on:
@@ -12,17 +12,40 @@ defaults:
   run:
     shell: bash
 
+env:
+  CRIU_SOURCE: "1"
+  DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
+
 jobs:
-  build:
-    strategy:
-      matrix:
-        include:
-          - platform: linux-amd64
-            runner: ubuntu-24.04
-            macos: "1"
-          - platform: linux-arm64
-            runner: ubuntu-24.04-arm
-    runs-on: ${{ matrix.runner }}
+  # The check needs root, an idle machine, and more time than a hosted runner may take. docs/contribute/releasing.md
+  # lists what this runner needs.
+  release-check:
+    runs-on: [self-hosted, linux, x64]
+    timeout-minutes: 1440
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The check builds the last release.
+          fetch-depth: 0
+      - name: Check that the tag names the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      # Each commit has its own results, so that its packages have its manual, and a rerun of the job resumes.
+      - name: Build and test the packages
+        run: |
+          results=$HOME/.cache/boss/releases/$GITHUB_SHA
+          make release-check MACOS=1 RESULTS="$results"
+          cp -r "$results/dist" dist
+      - uses: actions/upload-artifact@v5
+        with:
+          name: linux-amd64
+          path: dist
+          compression-level: 0
+          if-no-files-found: error
+
+  # The release check needs x86-64, so these packages are only installed.
+  build-arm64:
+    runs-on: ubuntu-24.04-arm
     # The programs need the glibc that they are built with, so this is the oldest supported Debian.
     container: rust:1-bookworm
     timeout-minutes: 360
@@ -38,24 +61,19 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends binutils ca-certificates libc6-dev nftables python3-venv rpm
           rustup toolchain install
-          rustup target add aarch64-apple-darwin
-      - name: Check that the tag names the version
-        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build
-        env:
-          MACOS: ${{ matrix.macos }}
-        run: make dist CRIU_SOURCE=1 DOWNLOAD_URL="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
+        run: make dist
       - name: Install the archive
         run: sh dist/install.sh --url "file://$PWD/dist"
       - uses: actions/upload-artifact@v5
         with:
-          name: ${{ matrix.platform }}
+          name: linux-arm64
           path: dist
           compression-level: 0
           if-no-files-found: error
 
   install-on-macos:
-    needs: build
+    needs: release-check
     runs-on: macos-15
     timeout-minutes: 15
     steps:
@@ -65,7 +83,7 @@ jobs:
       - run: sh install.sh --url "file://$PWD" --prefix "$RUNNER_TEMP/boss"
 
   publish:
-    needs: install-on-macos
+    needs: [build-arm64, install-on-macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
