@@ -1,15 +1,11 @@
 //! Links `bossctl` at a fixed address, so that the loader need not relocate it for every command.
-//! See docs/decisions/0170-bossctl-startup.md.
+//! See docs/decisions/0075-sdk-and-bossctl.md.
 
 use std::env;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let variable = |name| env::var(name).unwrap_or_default();
-    // Static builds have start files that require a position-independent executable.
-    if variable("TARGET").ends_with("-linux-gnu")
-        && !variable("CARGO_CFG_TARGET_FEATURE").contains("crt-static")
-    {
+    if env::var("TARGET").is_ok_and(|target| target.ends_with("-linux-gnu")) {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
 }

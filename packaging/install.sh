@@ -29,7 +29,7 @@ parse_arguments() {
             if [ "$1" = --url ]; then url=$2; else prefix=$2; fi
             shift
             ;;
-        --static) fail "there is no static archive: without glibc 2.34 or later, use the container images" 2 ;;
+        --static) echo "install.sh: there is no static archive, so the programs need glibc 2.34 or later" >&2 ;;
         -h | --help) usage && exit ;;
         *) fail "unknown argument $1; see --help" 2 ;;
         esac

@@ -34,7 +34,6 @@ pub mod shares;
 pub mod signals;
 pub mod skip;
 pub mod stage_cpu;
-mod static_glibc;
 #[cfg(target_os = "linux")]
 pub mod swap;
 pub mod tasks;

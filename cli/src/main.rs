@@ -11,7 +11,6 @@ use bossctl::{
 use tokio::runtime::Builder;
 
 fn main() -> ExitCode {
-    boss_base::init_static_glibc!();
     boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     let cli = match Cli::parse_line(std::env::args_os().collect()) {
         Ok(cli) => cli,

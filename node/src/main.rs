@@ -36,7 +36,6 @@ static ALLOCATOR: Allocator<System> = Allocator(System);
 const EXIT_BAD_CONFIG: u8 = 2;
 
 fn main() -> ExitCode {
-    boss_base::init_static_glibc!();
     boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     // Dispatch helpers first, without the command line parser: they must stay small and
     // single-threaded.

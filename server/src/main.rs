@@ -35,7 +35,6 @@ const REMOVED: u8 = 3;
 const RESTART: u8 = 4;
 
 fn main() -> ExitCode {
-    boss_base::init_static_glibc!();
     boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     if let Err(bug_error) = bugs::check() {
         return exit_with([format!("boss-server: {bug_error}")], MISCONFIGURED);

@@ -5,4 +5,3 @@ mod command_line;
 mod documented_commands;
 mod local_processes;
 mod lock_guard;
-mod production_profile;
