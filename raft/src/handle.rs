@@ -230,10 +230,11 @@ impl Handle {
     #[must_use]
     pub fn status(&self) -> Status {
         let published = &self.0.published;
+        // Index and hash come from one view, because callers compare the hashes at equal indexes.
         let view = published.view();
         let disk_space = &self.0.disk_space;
         let registry = status::RegistryStatus {
-            applied: published.applied().borrow().log_id,
+            applied_index: view.applied_index(),
             snapshot: *published.snapshot().borrow(),
             revision: view.revision(),
             objects: view.len() as u64,
@@ -244,7 +245,7 @@ impl Handle {
                 full: disk_space.is_full(),
             },
             store_bytes: published.store_bytes() + self.0.log.store_bytes(),
-            state_hash: published.state_hash(),
+            state_hash: view.hash().to_string(),
             apply_version: view.apply_version(),
         };
         status::status(&self.metrics(), registry)

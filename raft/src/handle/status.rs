@@ -115,7 +115,7 @@ pub struct Status {
 
 /// The parts of the status that come from the registry, not from the core's metrics.
 pub(super) struct RegistryStatus {
-    pub(super) applied: Option<LogId>,
+    pub(super) applied_index: u64,
     pub(super) snapshot: Option<LogId>,
     pub(super) revision: Revision,
     pub(super) objects: u64,
@@ -134,7 +134,7 @@ pub(super) fn status(metrics: &RaftMetrics<TypeConfig>, registry: RegistryStatus
         leader: metrics.current_leader.map(ServerId),
         last_log_index: metrics.last_log_index.unwrap_or_default(),
         committed_index: index(metrics.cluster_committed.max(metrics.local_committed)),
-        applied_index: index(registry.applied),
+        applied_index: registry.applied_index,
         snapshot_index: index(registry.snapshot),
         purged_index: index(metrics.purged),
         revision: registry.revision,

@@ -116,12 +116,6 @@ impl PublishedState {
         directory_bytes(&self.inner.store_path)
     }
 
-    /// The current state hash, for comparison between servers.
-    #[must_use]
-    pub fn state_hash(&self) -> String {
-        self.inner.view.load().hash().to_string()
-    }
-
     /// The apply version for the next command.
     pub(crate) fn apply_version(&self) -> ApplyVersion {
         self.inner.view.load().apply_version()

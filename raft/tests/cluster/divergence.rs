@@ -1,5 +1,13 @@
 //! Tests of servers whose states differ although they applied the same entries.
 
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
 use boss_proto::ids::{Revision, ServerId};
 use boss_raft::{HashCheck, ReadError, Verdict, state::View};
 
@@ -194,4 +202,28 @@ async fn three_different_states_raise_the_alarm_and_no_server_stops_serving() {
     let two = ServerId(2);
     let cluster = with_tampered_states(3, &[(one, one), (two, two)]).await;
     assert_alarm_without_recovery(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn under_writes_the_status_shows_one_state_for_each_applied_index() {
+    let cluster = Cluster::start_formed(3).await;
+    let handles: Vec<_> = cluster.ids().into_iter().map(|id| cluster.handle(id)).collect();
+    let is_writing = Arc::new(AtomicBool::new(true));
+    let keeps_sampling = Arc::clone(&is_writing);
+    let sampler = std::thread::spawn(move || {
+        let mut states = BTreeMap::new();
+        for handle in handles.iter().cycle().take_while(|_| keeps_sampling.load(Ordering::Relaxed))
+        {
+            let status = handle.status();
+            let state = (status.revision, status.objects, status.state_hash);
+            let first = states.entry(status.applied_index).or_insert_with(|| state.clone());
+            assert_eq!(*first, state, "at index {}", status.applied_index);
+        }
+        states.len()
+    });
+    for number in 0..200 {
+        cluster.write(&format!("n{number}")).await;
+    }
+    is_writing.store(false, Ordering::Relaxed);
+    assert!(sampler.join().unwrap() > 1);
 }

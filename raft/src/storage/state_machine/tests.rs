@@ -521,14 +521,14 @@ async fn a_damaged_snapshot_is_not_installed() {
     first.follow(&cluster).await;
     let (meta, file) = first.snapshot().await;
     let mut second = second_server.start().await;
-    let hash = second.published.state_hash();
+    let hash = second.published.view().hash();
     let received = send(&file, &second.published).await;
     let mut bytes = fs::read(received.path()).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(received.path(), bytes).unwrap();
     assert!(second.machine.install_snapshot(&meta, received).await.is_err());
-    assert_eq!((second.published.state_hash(), second.applied().await), (hash, None));
+    assert_eq!((second.published.view().hash(), second.applied().await), (hash, None));
     let mut receiver = second.published.receive_snapshot().await.unwrap();
     receiver.write_chunk(b"abc").await.unwrap();
     assert!(receiver.finish(3, 0).await.is_err());
