@@ -14,11 +14,13 @@ use serde::{Deserialize, Serialize};
 use crate::context::{Context, Contexts};
 
 mod config;
+mod expiry;
 mod identity;
 mod joining;
 mod plan;
 mod rotation;
 
+pub use expiry::read_if_expired;
 pub use identity::{ADMIN, ADMIN_GROUP};
 pub use joining::{AcceptedJoin, Joining, ca_bundle_pem};
 pub use plan::{

@@ -1,5 +1,12 @@
 //! Tests the local cluster of `bossctl dev`: starting it, running a pod, and shutting it down.
 
+use std::fs;
+
+use boss_base::{
+    clock::{Clock, SystemClock},
+    pki,
+    tls::PeerCertificate,
+};
 use boss_chaos_tests::{
     binaries,
     bossctl_run::{Bossctl, RunningCommand},
@@ -12,6 +19,8 @@ use boss_chaos_tests::{
     run_dir::{self, RunDir},
     wait,
 };
+use boss_proto::limits::NODE_CERTIFICATE_LIFETIME;
+use bossctl::provision;
 use nix::sys::signal::Signal;
 
 /// The number of ports that `bossctl dev` reserves for each server.
@@ -79,6 +88,25 @@ async fn the_first_pod_after_a_reboot_runs() {
 
     let bossctl = dev.bossctl();
     bossctl.succeed(&dev.args(&["dev", "up", "--detach"])).await;
+    assert_eq!(bossctl.succeed(&["run", "--class=process", "echo", "ran"]).await, "ran\n");
+    bossctl.succeed(&dev.args(&["dev", "down"])).await;
+    dev.wait_until_stopped().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_whose_certificates_expired_while_it_was_off_starts_again() {
+    let dev = DevCluster::new(1);
+    let bossctl = dev.bossctl();
+    let port = dev.base_port().to_string();
+    bossctl
+        .succeed(&dev.args(&["dev", "up", "--detach", "--servers=1", "--base-port", &port]))
+        .await;
+    bossctl.succeed(&dev.args(&["dev", "down"])).await;
+    dev.wait_until_stopped().await;
+    dev.expire_certificate("servers/1/tls/server");
+    dev.expire_certificate("nodes/node-1/tls/node");
+
+    bossctl.succeed(&dev.args(&["dev", "up", "--detach", "--ready-timeout=30s"])).await;
     assert_eq!(bossctl.succeed(&["run", "--class=process", "echo", "ran"]).await, "ran\n");
     bossctl.succeed(&dev.args(&["dev", "down"])).await;
     dev.wait_until_stopped().await;
@@ -184,6 +212,32 @@ impl DevCluster {
 
     fn args(&self, args: &[&str]) -> Vec<String> {
         args.iter().map(ToString::to_string).chain(["--dir".to_owned(), self.dir()]).collect()
+    }
+
+    /// Replaces `name.crt` with a certificate for the same machine that expired long ago, and
+    /// deletes its fallback.
+    fn expire_certificate(&self, name: &str) {
+        let dir = self.run_dir.path().join("dev");
+        let path = |extension: &str| dir.join(name).with_extension(extension);
+        let pem = fs::read_to_string(path("crt")).expect("the certificate exists");
+        let der = pki::certificate_der(&pem).expect("the file is PEM");
+        let current = PeerCertificate::from_der(&der.into()).expect("the certificate is valid");
+        let subject = pki::Subject {
+            common_name: current.common_name,
+            uris: current.uris,
+            dns_names: current.dns_names,
+            server_auth: true,
+            client_auth: true,
+            lifetime: NODE_CERTIFICATE_LIFETIME,
+            ..pki::Subject::default()
+        };
+        let ca = provision::Cluster::open(&dir).and_then(|cluster| cluster.load_ca());
+        let issued_at = SystemClock.unix_seconds() - 2 * NODE_CERTIFICATE_LIFETIME.as_secs();
+        let expired = ca.expect("the CA is in the directory").issue_at(&subject, issued_at);
+        let expired = expired.expect("the CA can sign");
+        fs::write(path("crt"), expired.cert_pem).expect("the certificate is writable");
+        fs::write(path("key"), expired.key_pem).expect("the key is writable");
+        fs::remove_file(path("crt.former")).ok();
     }
 
     /// Returns the PID of a server.

@@ -1,7 +1,7 @@
 //! `bossctl dev up`: starts the processes, waits until the cluster is ready, and supervises it
 //! until Ctrl-C.
 
-use std::{collections::HashMap, fs, path::Path, time::Duration};
+use std::{collections::HashMap, convert::Infallible, fs, path::Path, time::Duration};
 
 use boss_base::clock::{Clock, SystemClock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -12,7 +12,7 @@ use crate::{
     context::Contexts,
     dev::{self, Binaries, Local, shell_image},
     failure::{Exit, Failure, chain},
-    provision::Cluster,
+    provision::{ADMIN_TOKEN_LIFETIME, Cluster},
     session::{self, Session},
     terminal,
 };
@@ -22,6 +22,8 @@ use crate::{
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// The number of restarts of one process before it is considered unable to run.
 const RESTARTS_MAX: usize = 5;
+/// The interval between checks for expired credentials, in the foreground.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The exit code of a server that has been removed from the cluster.
 const EXIT_REMOVED: i32 = 3;
 
@@ -36,6 +38,7 @@ pub(super) async fn run(args: &args::Up, global: &Global) -> Result<Exit, Failur
         cluster.plan().cluster_id,
         cluster.directory().display()
     ));
+    replace_expired_certificates(&cluster)?;
     if let Some(example) = &args.example {
         install_example_image(example, &cluster);
     }
@@ -59,6 +62,33 @@ pub(super) async fn run(args: &args::Up, global: &Global) -> Result<Exit, Failur
         return Ok(Exit::Ok);
     }
     run_in_foreground(local, interrupts, &binaries).await
+}
+
+fn replace_expired_certificates(cluster: &Cluster) -> Result<(), Failure> {
+    for name in cluster.replace_expired_certificates()? {
+        terminal::note(&format!("the certificate of {name} had expired, and was replaced"));
+    }
+    Ok(())
+}
+
+/// Replaces the credentials that expire while the machine is suspended, or while the cluster runs
+/// for longer than the administrator's token lasts.
+async fn keep_credentials_valid(cluster: &Cluster) -> Infallible {
+    let mut token_issued_at = SystemClock.unix_seconds();
+    let mut renew = || {
+        let now = SystemClock.unix_seconds();
+        if now.saturating_sub(token_issued_at) > ADMIN_TOKEN_LIFETIME.as_secs() / 2 {
+            cluster.renew_admin_token()?;
+            token_issued_at = now;
+        }
+        replace_expired_certificates(cluster)
+    };
+    loop {
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+        if let Err(failure) = renew() {
+            terminal::note(&failure.to_string());
+        }
+    }
 }
 
 /// Installs the shell image if the example uses it. The rest of the example works without it.
@@ -136,8 +166,10 @@ async fn run_in_foreground(
     binaries: &Binaries,
 ) -> Result<Exit, Failure> {
     terminal::note("running until Ctrl-C");
+    let cluster = local.cluster().clone();
     let result = tokio::select! {
         () = interrupts.next() => Ok(Exit::Ok),
+        never = keep_credentials_valid(&cluster) => match never {},
         result = supervise(&mut local, binaries) => result,
     };
     terminal::note("stopping");

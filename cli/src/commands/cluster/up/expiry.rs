@@ -1,10 +1,7 @@
 //! Replaces certificates that expired while the machine was off, because the services renew only
 //! valid certificates.
 
-use boss_base::{
-    clock::{Clock, SystemClock},
-    tls::{Files, renewal},
-};
+use boss_base::tls::{Files, renewal};
 
 use crate::{
     args::Service,
@@ -21,11 +18,6 @@ pub(super) async fn replace_expired(
     machine: &Machine,
     services: &Services<'_>,
 ) -> Result<(), Failure> {
-    let now = i64::try_from(SystemClock.unix_seconds()).unwrap_or(i64::MAX);
-    let Some(expired) = machine.certificate(service).filter(|current| current.not_after <= now)
-    else {
-        return Ok(());
-    };
     if !provision::exists(&machine.cluster_directory()) {
         return Ok(());
     }
@@ -35,6 +27,7 @@ pub(super) async fn replace_expired(
     else {
         return Ok(());
     };
+    let Some(expired) = provision::read_if_expired(&certificate) else { return Ok(()) };
     let cluster = Cluster::open(&machine.cluster_directory())?;
     let Some(issued) = cluster.reissue_certificate(&expired.uris)? else { return Ok(()) };
     services.stop(service).await?;
