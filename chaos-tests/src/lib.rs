@@ -42,7 +42,7 @@ pub mod moves;
 pub mod nemesis;
 pub mod report;
 pub mod sample;
-pub mod simulation;
+pub mod simulations;
 pub mod snapshots;
 pub mod sprint;
 pub mod volume_snapshots;

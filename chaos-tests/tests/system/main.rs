@@ -45,7 +45,6 @@ mod restore;
 mod scheduling;
 mod shutdown;
 mod simulated_nodes;
-mod simulation;
 mod sprint;
 mod stateful_sets;
 mod storage;

@@ -1,13 +1,11 @@
 //! Runs the commands of the manual's pages, in order and as printed, and checks their output. Every
 //! page starts from the cluster that the first page creates.
 
-mod classes;
 mod links;
 mod long;
 mod machines;
 mod page;
 mod readme;
-mod reference;
 
 use std::{
     collections::BTreeSet,

@@ -24,7 +24,7 @@ use boss_chaos_tests::{
     longevity,
     nemesis::Family,
     net, proc, report,
-    simulation::batch::{self, BatchOptions, SimulationResult},
+    simulations::{self, BatchOptions, SimulationResult},
     sprint::{self, CheckResult, Options, Outcome, shrinking},
     workload::containers,
 };
@@ -76,13 +76,13 @@ fn simulate(args: &Simulate) -> Result<bool, String> {
     }
     let start = SystemClock.monotonic();
     let print_result = |result: &SimulationResult| print!("{}", result.text);
-    let passed = batch::run(&simulations(args, None), &print_result)?;
+    let passed = simulations::run(&batch_options(args, None), &print_result)?;
     let elapsed = SystemClock.monotonic().saturating_sub(start);
     println!("{passed} of {} simulations kept every guarantee, in {elapsed:.0?}", args.seeds);
     Ok(passed == args.seeds)
 }
 
-fn simulations(args: &Simulate, bug: Option<InjectedBug>) -> BatchOptions {
+fn batch_options(args: &Simulate, bug: Option<InjectedBug>) -> BatchOptions {
     BatchOptions {
         seeds: args.first..args.first.saturating_add(args.seeds),
         jobs: args.jobs,
@@ -114,7 +114,7 @@ fn simulate_bugs(args: &Simulate) -> Result<bool, String> {
                     .get_or_insert_with(|| result.clone());
             }
         };
-        batch::run(&simulations(args, Some(bug)), &record_detection)?;
+        simulations::run(&batch_options(args, Some(bug)), &record_detection)?;
         let seconds = SystemClock.monotonic().saturating_sub(start).as_secs_f64();
         match detection.into_inner().unwrap_or_else(PoisonError::into_inner) {
             Some(result) => {

@@ -15,7 +15,8 @@ use boss_base::{
     bugs,
     telemetry::{self, Format},
 };
-use boss_chaos_tests::simulation::{self, Options, Outcome, batch::EXIT_CANNOT_RUN};
+use boss_chaos_tests::simulations::EXIT_CANNOT_RUN;
+use boss_simulation::{Options, Outcome};
 use clap::Parser;
 
 const EXIT_VIOLATION: u8 = 1;
@@ -80,7 +81,8 @@ fn simulate(arguments: &Arguments) -> Result<Outcome, String> {
     let temporary = tempfile::tempdir().map_err(|error| error.to_string())?;
     let dir = arguments.out.clone().unwrap_or_else(|| temporary.path().to_owned());
     std::fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    simulation::run(&options, &dir, libc_overrides::set_elapsed).map_err(|error| error.to_string())
+    boss_simulation::run(&options, &dir, libc_overrides::set_elapsed)
+        .map_err(|error| error.to_string())
 }
 
 fn print_outcome(arguments: &Arguments, outcome: &Outcome) -> ExitCode {

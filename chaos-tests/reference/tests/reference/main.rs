@@ -1,6 +1,8 @@
 //! Generates the reference pages (commands, configuration keys, object fields, metrics) from the
 //! code and compares them with the committed ones. `make reference` rewrites them.
 
+mod classes;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
@@ -39,9 +41,9 @@ fn the_reference_pages_are_up_to_date() {
     check("reference/kubernetes.md", &kubernetes_fields());
     let page = fs::read_to_string(path("sandboxes/classes.md")).expect("the file is readable");
     let (before, after) =
-        page.split_once(super::classes::TABLE_START).expect("the text contains the separator");
+        page.split_once(classes::TABLE_START).expect("the text contains the separator");
     let (_, after) = after.split_once("\n\n").expect("the text contains the separator");
-    check("sandboxes/classes.md", &format!("{before}{}\n{after}", super::classes::table()));
+    check("sandboxes/classes.md", &format!("{before}{}\n{after}", classes::table()));
     let metrics = fs::read_to_string(path("operate/metrics.md")).expect("the file is readable");
     let (handwritten, _) =
         metrics.split_once(METRICS_BEGIN).expect("the text contains the separator");
@@ -63,7 +65,7 @@ fn every_apply_version_is_in_the_manual_with_its_commit() {
 }
 
 fn path(name: &str) -> std::path::PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name)
 }
 
 fn check(name: &str, text: &str) {
@@ -264,7 +266,7 @@ struct Verdicts {
 
 /// Generates the page that says how each field of a Kubernetes manifest is handled.
 fn kubernetes_fields() -> String {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential/verdicts.json");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/system/differential/verdicts.json");
     let recorded = fs::read_to_string(file).expect("the file is readable");
     let Verdicts { kinds, counts, types } =
         serde_json::from_str(&recorded).expect("the JSON has the expected shape");

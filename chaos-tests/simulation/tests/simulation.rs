@@ -1,12 +1,12 @@
 //! Runs the whole control plane in simulated time for a few seeds, each in its own process.
 //! `make simulate` runs many more.
 
-use boss_chaos_tests::simulation::batch;
+use boss_chaos_tests::simulations;
 
 /// Simulates a seed and asserts that all guarantees hold. Returns the hashes of its state and
 /// history.
 fn simulate(seed: u64) -> String {
-    let output = batch::run_once(seed, None).expect("boss-simulate is built");
+    let output = simulations::run_once(seed, None).expect("boss-simulate is built");
     assert!(output.passed, "{}", output.text);
     let hashes = output.text.lines().next().and_then(|line| line.split_once(", state "));
     hashes.unwrap_or_else(|| panic!("{}", output.text)).1.to_owned()

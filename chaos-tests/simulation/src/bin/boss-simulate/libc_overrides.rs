@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use boss_chaos_tests::simulation::EPOCH_UNIX;
+use boss_simulation::EPOCH_UNIX;
 use nix::libc::{CLOCK_REALTIME, RTLD_NEXT, SYS_getrandom, clockid_t, dlsym, timespec};
 
 /// The simulated uptime when the simulation begins.

@@ -3,7 +3,6 @@
 //! history. Only `boss-simulate` can run it, because that binary overrides the system's time and
 //! randomness.
 
-pub mod batch;
 mod bug_scope;
 mod clock;
 mod credentials;
@@ -25,7 +24,7 @@ use boss_verify::checkers::generate::Random;
 use sha2::{Digest, Sha256};
 
 pub use self::clock::EPOCH_UNIX;
-pub use crate::checkers::guarantees::CheckResult;
+pub use boss_chaos_tests::checkers::guarantees::CheckResult;
 
 /// The cluster sizes that a seed draws from. Most have three servers.
 const SIZES: [u64; 6] = [3, 3, 3, 5, 3, 1];

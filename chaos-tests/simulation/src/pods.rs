@@ -17,7 +17,7 @@ use futures_util::future::{Either, select};
 use tonic::Status;
 
 use super::CheckResult;
-use crate::{
+use boss_chaos_tests::{
     api::Api,
     checkers::bindings::{self, Binding},
     manifests::pod,

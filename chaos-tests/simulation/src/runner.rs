@@ -34,7 +34,7 @@ use super::{
     schedule::{self, Step},
     work::{self, Work, WorkResult},
 };
-use crate::checkers::panics;
+use boss_chaos_tests::checkers::panics;
 
 /// The simulated time per step.
 const TICK: Duration = Duration::from_millis(1);

@@ -5,7 +5,7 @@
 use boss_verify::{checkers::Verdict, run::Target};
 
 use super::{CheckResult, faults::FaultInjector};
-use crate::workload::compacted::CompactedHistory;
+use boss_chaos_tests::workload::compacted::CompactedHistory;
 
 const NAMESPACE: &str = "simulated-power-cut";
 /// The number of concurrent writes just before the power cut.

@@ -23,7 +23,7 @@ use super::{
     CheckResult, Options, faults::FaultInjector, identity, joining, network::TurmoilNetwork, pods,
     power_cut, sampling, sampling::Sampler, schedule::Step,
 };
-use crate::checkers::{states, terms};
+use boss_chaos_tests::checkers::{states, terms};
 
 /// The timeout for the cluster to become usable.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use boss_base::clock::Clock;
 use boss_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{
+use boss_chaos_tests::{
     api::Api,
     checkers::states::State,
     sample::{Sample, ServerMetrics},
