@@ -1,26 +1,26 @@
 //! Supervised, named tasks. Stopping a group waits for all of its tasks, and every panic or
 //! unexpected exit is reported.
 
+mod blocking;
+
 use std::{
     any::Any,
     borrow::Cow,
     collections::BTreeMap,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
-    pin::pin,
     sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll, Wake, Waker},
     thread::Thread,
     time::Duration,
 };
 
+pub use blocking::{BlockingTask, hand_off_if, spawn_blocking};
 use futures_util::{FutureExt, future::BoxFuture};
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::watch,
-    task::AbortHandle,
-};
+use tokio::{runtime::Handle, sync::watch, task::AbortHandle};
 use tokio_util::sync::CancellationToken;
+
+use self::blocking::AnyOutput;
 
 /// The reaction to a task that exits before it was asked to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,7 +168,16 @@ impl Tasks {
         on_exit: OnExit,
         work: impl FnOnce() + Send + 'static,
     ) -> io::Result<()> {
-        let name = name.into();
+        self.spawn_boxed_thread(name.into(), on_exit, Box::new(work))
+    }
+
+    /// Not generic, for the same reason as `spawn_with`.
+    fn spawn_boxed_thread(
+        &self,
+        name: Cow<'static, str>,
+        on_exit: OnExit,
+        work: Box<dyn FnOnce() + Send>,
+    ) -> io::Result<()> {
         let guard = TaskGuard::begin(self, name.clone(), on_exit, &self.lists);
         std::thread::Builder::new().name(name.into_owned()).spawn(move || {
             let result = catch_unwind(AssertUnwindSafe(work));
@@ -193,7 +202,7 @@ impl Tasks {
         let runtime = Handle::try_current().ok();
         self.spawn_thread(name, on_exit, move || {
             let _entered = runtime.as_ref().map(Handle::enter);
-            block_on(work);
+            block_on(Box::pin(work));
         })
     }
 
@@ -203,20 +212,29 @@ impl Tasks {
         name: impl Into<Cow<'static, str>>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BlockingFailed> {
-        let guard = TaskGuard::begin(self, name.into(), OnExit::Log, &self.lists);
+        let output = self.run_erased(name.into(), Box::new(move || Box::new(work()))).await?;
+        Ok(*output.downcast().expect("the work returns this type"))
+    }
+
+    /// Not generic, for the same reason as `spawn_with`.
+    fn run_erased(
+        &self,
+        name: Cow<'static, str>,
+        work: Box<dyn FnOnce() -> AnyOutput + Send>,
+    ) -> BoxFuture<'static, Result<AnyOutput, BlockingFailed>> {
+        let guard = TaskGuard::begin(self, name, OnExit::Log, &self.lists);
         let run = move || {
-            let result = catch_unwind(AssertUnwindSafe(work));
-            let (value, result) = match result {
-                Ok(value) => (Some(value), Ok(())),
-                Err(panic) => (None, Err(panic)),
+            let (value, result) = match catch_unwind(AssertUnwindSafe(work)) {
+                Ok(value) => (Ok(value), Ok(())),
+                Err(panic) => (Err(BlockingFailed), Err(panic)),
             };
             guard.end(result);
             value
         };
         if self.blocking == Blocking::Inline {
-            return run().ok_or(BlockingFailed);
+            return Box::pin(std::future::ready(run()));
         }
-        tokio::task::spawn_blocking(run).await.ok().flatten().ok_or(BlockingFailed)
+        Box::pin(spawn_blocking(run).map(|joined| joined.unwrap_or(Err(BlockingFailed))))
     }
 
     /// Resolves when an [`OnExit::StopProcess`] task exits unexpectedly or panics.
@@ -267,9 +285,8 @@ fn spawn_with(guard: TaskGuard, future: BoxFuture<'static, ()>) -> AbortHandle {
 }
 
 /// Runs a future on this thread, parking it while the future is pending.
-fn block_on(future: impl Future<Output = ()>) {
+fn block_on(mut future: BoxFuture<'_, ()>) {
     let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-    let mut future = pin!(future);
     let mut context = Context::from_waker(&waker);
     while future.as_mut().poll(&mut context) == Poll::Pending {
         // Returns immediately if a wake-up arrived in the meantime.
@@ -359,16 +376,6 @@ impl TaskGuard {
             }
             Ok(()) => None,
         }
-    }
-}
-
-/// Runs work on this thread. If it is slow, another thread takes over this worker's tasks.
-pub fn hand_off_if<T>(is_slow: bool, work: impl FnOnce() -> T) -> T {
-    let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    if is_slow && Handle::try_current().is_ok_and(has_threads) {
-        tokio::task::block_in_place(work)
-    } else {
-        work()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Dispatches the command line to the implementation of each command.
 
 use clap::CommandFactory;
+use futures_util::future::LocalBoxFuture;
 
 use crate::{
     args::{Cli, Command, Image},
@@ -101,7 +102,13 @@ pub use reconnect::OnDisconnect;
 
 /// Runs a command line. Ctrl-C cancels it, except for commands that handle signals themselves in
 /// order to clean up.
-pub async fn run(cli: Cli) -> Result<Exit, Failure> {
+///
+/// The future is boxed, because the crate that polls an `async fn` compiles it, with all it awaits.
+pub fn run(cli: Cli) -> LocalBoxFuture<'static, Result<Exit, Failure>> {
+    Box::pin(run_until_interrupted(cli))
+}
+
+async fn run_until_interrupted(cli: Cli) -> Result<Exit, Failure> {
     if !cli.command.is_read_only() {
         session::reject_blank_namespace(&cli.global)?;
     }

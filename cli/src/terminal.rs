@@ -1,9 +1,10 @@
 //! Terminal output for commands: stdout, diagnostics, spinners and progress bars.
 
 use std::{
-    future::Future,
+    future::poll_fn,
     io::{self, IsTerminal, Write},
     os::fd::AsFd,
+    pin::{Pin, pin},
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -115,12 +116,20 @@ pub fn note(text: &str) {
 /// Awaits `work`, and shows a spinner with a label if it takes over a second and stderr is a
 /// terminal.
 pub async fn with_spinner<T>(label: &str, work: impl Future<Output = T>) -> T {
-    let mut work = std::pin::pin!(work);
+    let mut work = pin!(work);
+    let mut output = None;
+    let finish = poll_fn(|context| work.as_mut().poll(context).map(|value| output = Some(value)));
+    show_spinner_during(label, pin!(finish)).await;
+    output.expect("the work has finished")
+}
+
+/// Not generic, because most commands show a spinner, and each would get its own copy.
+async fn show_spinner_during(label: &str, mut work: Pin<&mut dyn Future<Output = ()>>) {
     if !io::stderr().is_terminal() {
         return work.await;
     }
-    if let Ok(output) = tokio::time::timeout(SPINNER_DELAY, &mut work).await {
-        return output;
+    if tokio::time::timeout(SPINNER_DELAY, &mut work).await.is_ok() {
+        return;
     }
     let spinner = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} ({elapsed})") {
@@ -128,9 +137,8 @@ pub async fn with_spinner<T>(label: &str, work: impl Future<Output = T>) -> T {
     }
     spinner.set_message(label.to_owned());
     spinner.enable_steady_tick(TICK);
-    let output = work.await;
+    work.await;
     spinner.finish_and_clear();
-    output
 }
 
 /// A progress bar on standard error, shown only on a terminal.

@@ -76,7 +76,7 @@ impl Build {
         if let Some(directory) = directory {
             let scan = move || directory::scan(&directory, ignore_file.as_deref());
             let scanned =
-                tokio::task::spawn_blocking(scan).await.expect("the scan does not panic")?;
+                boss_base::tasks::spawn_blocking(scan).await.expect("the scan does not panic")?;
             let mut upload = ContextUpload::new(client, namespace, &scanned.root.to_string_lossy());
             if let Some(pod) = spec.template.as_ref().and_then(|template| template.spec.as_ref()) {
                 upload.select_nodes(pod.node_selector.clone());

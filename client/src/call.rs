@@ -1,8 +1,9 @@
 //! The retry loop of one RPC: chooses a server, applies deadlines and decides whether to retry.
 
-use std::{sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use boss_base::backoff::Backoff;
+use futures_util::future::BoxFuture;
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -17,6 +18,29 @@ use crate::{
 pub(crate) const ROUND_DELAY_MIN: Duration = Duration::from_millis(20);
 /// The maximum backoff. A leader election takes less time.
 pub(crate) const ROUND_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// Starts one attempt, by adding the message to a signed request. It hides the types of the RPC, so
+/// that the retry loop is compiled once and not for each method in each crate.
+pub(crate) type SendAttempt<'a> = dyn Fn(Connection, Request<()>) -> Attempt<'a> + Sync + 'a;
+/// One attempt of any RPC.
+pub(crate) type Attempt<'a> = BoxFuture<'a, Result<Response<AnyResponse>, Status>>;
+
+/// The response of any RPC.
+pub(crate) struct AnyResponse(Box<dyn Any + Send>);
+
+impl AnyResponse {
+    /// Hides the type of an attempt's response.
+    pub(crate) fn of<'a, R: Send + 'static>(
+        attempt: impl Future<Output = Result<Response<R>, Status>> + Send + 'a,
+    ) -> Attempt<'a> {
+        Box::pin(async { Ok(attempt.await?.map(|response| Self(Box::new(response)))) })
+    }
+
+    /// Returns the response that [`AnyResponse::of`] was given.
+    pub(crate) fn downcast<R: 'static>(self) -> R {
+        *self.0.downcast().expect("the attempt returns this type")
+    }
+}
 
 /// The kind of response that an RPC has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,17 +117,11 @@ impl<'a> Call<'a> {
         Self { shared, deadlines, response_kind, state }
     }
 
-    /// Sends `message` until a server responds or the deadline passes. Writes carry their request
-    /// id in the message, so it is the same in every attempt.
-    pub(crate) async fn run<M, R, F, Fut>(mut self, message: M, send: F) -> Result<R, CallFailed>
-    where
-        M: Clone,
-        F: Fn(Connection, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
-    {
+    /// Makes attempts until a server responds or the deadline passes. Writes carry their request id
+    /// in the message, so it is the same in every attempt.
+    pub(crate) async fn run(mut self, send: &SendAttempt<'_>) -> Result<AnyResponse, CallFailed> {
         let overall = self.deadlines.overall;
-        // Boxed: a tonic call is some 20 KiB of state, which would be part of every caller's own future.
-        match tokio::time::timeout(overall, Box::pin(self.retry_loop(&message, &send))).await {
+        match tokio::time::timeout(overall, self.retry_loop(send)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {
                 Err(CallFailed { error, is_outcome_unknown: self.state.is_outcome_unknown })
@@ -112,16 +130,11 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn retry_loop<M, R, F, Fut>(&mut self, message: &M, send: &F) -> Result<R, Error>
-    where
-        M: Clone,
-        F: Fn(Connection, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
-    {
+    async fn retry_loop(&mut self, send: &SendAttempt<'_>) -> Result<AnyResponse, Error> {
         loop {
             self.shared.servers.pause.wait().await;
             let mut picked = self.shared.servers.pick(self.response_kind.usage());
-            let failure = match self.attempt(&mut picked, message.clone(), send).await {
+            let failure = match self.attempt(&mut picked, send).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -132,18 +145,13 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn attempt<M, R, F, Fut>(
+    async fn attempt(
         &mut self,
         picked: &mut PickedServer,
-        message: M,
-        send: &F,
-    ) -> Result<R, AttemptError>
-    where
-        F: Fn(Connection, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
-    {
+        send: &SendAttempt<'_>,
+    ) -> Result<AnyResponse, AttemptError> {
         self.state.tls_generation = self.shared.credential.generation();
-        let mut request = Request::new(message);
+        let mut request = Request::new(());
         picked.sign(&self.shared.credential, &mut request);
         if self.response_kind == ResponseKind::Message {
             request.set_timeout(self.deadlines.attempt);

@@ -16,13 +16,14 @@ use boss_proto::{
         registry_client::RegistryClient,
     },
 };
+use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
     Api, Config, Deadlines, Error, PageOptions, Session, Watch,
     budget::RetryBudget,
-    call::{Call, CallFailed, ResponseKind},
+    call::{AnyResponse, Attempt, Call, CallFailed, ResponseKind, SendAttempt},
     config::OnWarning,
     credential_errors::Rejections,
     credentials::CallerCredential,
@@ -37,6 +38,9 @@ const LIST_RESTARTS_MAX: usize = 3;
 /// How many times a write gets a new request id after the server rejected its revision as too old.
 /// The registry keeps advancing meanwhile.
 const REQUEST_RENEWALS_MAX: usize = 3;
+
+/// Like [`SendAttempt`], for a write with the given request id.
+type SendWrite<'a> = dyn Fn(RequestId, Connection, Request<()>) -> Attempt<'a> + Sync + 'a;
 
 /// A connection to a cluster. Clones share it.
 #[derive(Clone)]
@@ -350,7 +354,7 @@ impl Client {
 
     async fn send_delete(
         &self,
-        build_request: impl Fn(RequestId) -> v1::DeleteRequest,
+        build_request: impl Fn(RequestId) -> v1::DeleteRequest + Sync,
     ) -> Result<Deleted, Error> {
         let response = self
             .write(build_request, |channel, request| async move {
@@ -564,43 +568,74 @@ impl Client {
 
     pub(crate) async fn unary<M, R, F, Fut>(&self, message: M, send: F) -> Result<R, Error>
     where
-        M: Clone,
-        F: Fn(Connection, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
+        M: Clone + Sync,
+        R: Send + 'static,
+        F: Fn(Connection, Request<M>) -> Fut + Sync,
+        Fut: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        let call = Call::new(&self.shared, self.deadlines, ResponseKind::Message);
-        call.run(message, send).await.map_err(|failed| failed.error)
+        let send = |connection, request: Request<()>| {
+            AnyResponse::of(send(connection, request.map(|()| message.clone())))
+        };
+        Ok(self.call(ResponseKind::Message, &send).await?.downcast())
     }
 
     /// Performs an RPC whose response is a stream.
     pub(crate) async fn open_stream<M, R, F, Fut>(&self, message: M, send: F) -> Result<R, Error>
     where
-        M: Clone,
-        F: Fn(Connection, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
+        M: Clone + Sync,
+        R: Send + 'static,
+        F: Fn(Connection, Request<M>) -> Fut + Sync,
+        Fut: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        let call = Call::new(&self.shared, self.deadlines, ResponseKind::Stream);
-        call.run(message, send).await.map_err(|failed| failed.error)
+        let send = |connection, request: Request<()>| {
+            AnyResponse::of(send(connection, request.map(|()| message.clone())))
+        };
+        Ok(self.call(ResponseKind::Stream, &send).await?.downcast())
     }
 
     /// Performs a write. All retries use the same request id.
     pub(crate) async fn write<M, R, F, Fut>(
         &self,
-        build_request: impl Fn(RequestId) -> M,
+        build_request: impl Fn(RequestId) -> M + Sync,
         send: F,
     ) -> Result<R, Error>
     where
-        M: Clone,
-        F: Fn(Connection, Request<M>) -> Fut,
-        Fut: Future<Output = Result<Response<R>, Status>>,
+        R: Send + 'static,
+        F: Fn(Connection, Request<M>) -> Fut + Sync,
+        Fut: Future<Output = Result<Response<R>, Status>> + Send,
     {
+        let send = |id, connection, request: Request<()>| {
+            AnyResponse::of(send(connection, request.map(|()| build_request(id))))
+        };
+        Ok(self.write_any(&send).await?.downcast())
+    }
+
+    /// The future is boxed, because the crate that polls an `async fn` compiles it.
+    fn call<'a>(
+        &'a self,
+        response_kind: ResponseKind,
+        send: &'a SendAttempt<'a>,
+    ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
+        let call = Call::new(&self.shared, self.deadlines, response_kind);
+        Box::pin(async { call.run(send).await.map_err(|failed| failed.error) })
+    }
+
+    /// The future is boxed, as that of `call` is.
+    fn write_any<'a>(
+        &'a self,
+        send: &'a SendWrite<'a>,
+    ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
+        Box::pin(self.write_with_current_id(send))
+    }
+
+    async fn write_with_current_id(&self, send: &SendWrite<'_>) -> Result<AnyResponse, Error> {
         let mut renewals = 0;
         let deadlines = self.refresh_revision().await?;
         loop {
             let id = self.request_id();
             let observed = Revision(id.seen_revision);
             let call = Call::new(&self.shared, deadlines, ResponseKind::Message);
-            match call.run(build_request(id), &send).await {
+            match call.run(&|connection, request| send(id.clone(), connection, request)).await {
                 Ok(response) => return Ok(response),
                 // The id's revision was too old, and no attempt can have taken effect, so a new id
                 // is safe.

@@ -45,7 +45,10 @@ use boss_base::{
 use boss_client::{Client, Query, Source, Watch, watch::Item};
 use boss_proto::{ids::ClusterId, kind::Kind, quantity::Amounts};
 use boss_sandbox::{cgroup::Layout, files::LogLimits, launcher::Launcher, proc_stat};
-use futures_util::{FutureExt, future::Shared};
+use futures_util::{
+    FutureExt,
+    future::{LocalBoxFuture, Shared},
+};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -163,7 +166,13 @@ pub struct Startup {
 }
 
 /// Runs the agent until a signal stops it.
-pub async fn run(start: Startup) -> Result<(), Error> {
+///
+/// The future is boxed, because the crate that polls an `async fn` compiles it, with all it awaits.
+pub fn run(start: Startup) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_agent(start))
+}
+
+async fn run_agent(start: Startup) -> Result<(), Error> {
     let tasks = Tasks::new();
     boss_base::signals::shutdown(&tasks).map_err(Error::Signals)?;
     let client = connect(&start.config, &start.cluster_id, &tasks)?;
@@ -460,7 +469,7 @@ async fn open_images(start: &Startup, ledger: &Ledger, tasks: &Tasks) -> Result<
         clock: Arc::clone(&start.clock),
         ledger: ledger.clone(),
     };
-    let opened = tokio::task::spawn_blocking(move || Images::open(settings)).await;
+    let opened = boss_base::tasks::spawn_blocking(move || Images::open(settings)).await;
     opened.expect("opening does not panic").map_err(Error::Images)
 }
 
@@ -475,7 +484,7 @@ async fn open_networks(start: &Startup, tasks: &Tasks) -> Result<Networks, Error
         options: start.config.network,
         tasks: tasks.clone(),
     };
-    let opened = tokio::task::spawn_blocking(move || Networks::open(settings)).await;
+    let opened = boss_base::tasks::spawn_blocking(move || Networks::open(settings)).await;
     opened.expect("opening does not panic").map_err(Error::Networks)
 }
 

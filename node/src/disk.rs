@@ -235,7 +235,7 @@ impl Ledger {
         let mut sizes = Arc::clone(&self.0.sizes).lock_owned().await;
         let mut items = self.items(Scope::All).await;
         items.push(Item::new(Owner::default(), DataKind::Agent, [state_dir.to_owned()]));
-        let measured = tokio::task::spawn_blocking(move || sizes.measure(items)).await?;
+        let measured = boss_base::tasks::spawn_blocking(move || sizes.measure(items)).await?;
         let mut sums: BTreeMap<(Owner, DataKind), v1::DiskUsageItem> = BTreeMap::new();
         for (Item { owner, kind, removal, .. }, bytes) in measured {
             let sum = sums.entry((owner.clone(), kind)).or_insert_with(|| v1::DiskUsageItem {
@@ -286,7 +286,7 @@ impl Ledger {
             items.retain(|item| item.removal.is_some() && item.parts.first().is_none_or(is_here));
             order::for_removal(measure::estimate(items))
         };
-        tokio::task::spawn_blocking(estimate).await.unwrap_or_default()
+        boss_base::tasks::spawn_blocking(estimate).await.unwrap_or_default()
     }
 }
 

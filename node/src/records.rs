@@ -217,7 +217,7 @@ impl Records {
         work: impl FnOnce(Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let this = self.clone();
-        tokio::task::spawn_blocking(move || work(this)).await?
+        boss_base::tasks::spawn_blocking(move || work(this)).await?
     }
 }
 

@@ -330,5 +330,5 @@ pub(crate) async fn checkpoint_size(runtime: &dyn Runtime, ids: &[SandboxId]) ->
     let processes: Vec<u32> = ids.iter().flat_map(|id| runtime.checkpoint_processes(id)).collect();
     let disk = runtime.description().root.clone().unwrap_or_default();
     let measure = move || crate::disk::unlinked::bytes(processes, &disk);
-    memory + tokio::task::spawn_blocking(measure).await.unwrap_or(0)
+    memory + boss_base::tasks::spawn_blocking(measure).await.unwrap_or(0)
 }

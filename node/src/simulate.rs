@@ -30,6 +30,7 @@ use boss_proto::{
     v1::{NodeInfo, ResourceList},
 };
 use clap::Parser;
+use futures_util::future::LocalBoxFuture;
 use tokio::sync::Semaphore;
 
 use self::source::Source;
@@ -167,7 +168,11 @@ struct SimulationContext {
 }
 
 /// Runs the simulation until a shutdown signal arrives.
-pub async fn run(args: Args) -> Result<(), Error> {
+pub fn run(args: Args) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_nodes(args))
+}
+
+async fn run_nodes(args: Args) -> Result<(), Error> {
     let capacity = node_capacity(&args)?;
     let network = network(&args)?;
     let tasks = Tasks::new();
@@ -250,7 +255,7 @@ async fn open_images(args: &Args, clock: &Arc<dyn Clock>, tasks: &Tasks) -> Resu
         clock: clock.clone(),
         ledger: crate::disk::Ledger::default(),
     };
-    let opened = tokio::task::spawn_blocking(move || Images::open(settings)).await;
+    let opened = boss_base::tasks::spawn_blocking(move || Images::open(settings)).await;
     opened.expect("the task that opens the image store panicked").map_err(Error::Images)
 }
 

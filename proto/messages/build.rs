@@ -1,16 +1,22 @@
 //! Generates Rust code and JSON mappings from the .proto files, without needing protoc.
 
+#[path = "build/json.rs"]
+mod json;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
     error::Error,
     fmt::Write,
     fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
+use heck::{ToSnakeCase, ToUpperCamelCase};
 use prost::Message;
 use tonic_prost_build::FileDescriptorSet as Descriptors;
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const FILES: &[&str] = &[
     "boss/v1/registry.proto",
@@ -72,6 +78,16 @@ const SECRET_FIELDS: &[&str] = &["docker_config", "id_token", "secret", "token"]
 /// Messages that have a JSON form although no RPC returns them.
 const JSON_ROOTS: &[&str] = &["CanIRequest", "ErrorInfo", "Object", "TxnRequest"];
 
+/// Messages that implement `Wire` although no RPC has them as its request or response.
+const WIRE_ROOTS: &[&str] = &[
+    ".boss.raft.v1.Command",
+    ".boss.v1.CreateForks",
+    ".boss.v1.Object",
+    ".boss.v1.PodSpec",
+    ".boss.v1.PodTemplateSpec",
+    ".boss.v1.Secret",
+];
+
 /// Services that only agents call, and whose messages they do not store as JSON.
 const NODE_SERVICES: &[&str] = &["Blobs", "NodeSessions", "StorageBlobs"];
 
@@ -92,14 +108,14 @@ const ENCODED_RESPONSES: &[(&str, &str)] = &[
 /// to decode.
 const ENCODED_REQUESTS: &[&str] = &["Create", "Update", "UpdateStatus"];
 
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Result<()> {
     println!("cargo:rerun-if-changed=../proto");
     let descriptors = protox::compile(FILES, ["../proto"])?;
     check_secrets_are_hidden(&descriptors)?;
-    let encoded = descriptors.encode_to_vec();
-    fs::write(PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin"), &encoded)?;
+    let out_dir = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(out_dir.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let table = message_descriptors(&descriptors)?;
-    fs::write(PathBuf::from(env::var("OUT_DIR")?).join("message_descriptors.rs"), table)?;
+    fs::write(out_dir.join("message_descriptors.rs"), table)?;
     tonic_prost_build::configure()
         .bytes(".")
         // Ordered maps make the encoding of an object deterministic, which state hashes depend on.
@@ -110,26 +126,54 @@ fn main() -> Result<(), Box<dyn Error>> {
         .skip_debug(SECRET_MESSAGES)
         .extern_path(".google.protobuf", "::pbjson_types")
         .compile_fds(descriptors.clone())?;
-    let encoded_dir = PathBuf::from(env::var("OUT_DIR")?).join("encoded");
+    let encoded_dir = out_dir.join("encoded");
     fs::create_dir_all(&encoded_dir)?;
     // Generate the registry service again, with messages that hold objects as bytes. The wire
     // format is the same.
     tonic_prost_build::configure()
         .build_client(false)
-        .out_dir(encoded_dir)
-        .codec_path("crate::encoded::Codec")
+        .out_dir(&encoded_dir)
         .extern_path(".boss.v1", "crate::v1")
         .extern_path(".boss.encoded.v1", "crate::encoded")
         .compile_fds(with_encoded_objects(descriptors.clone())?)?;
-    pbjson_build::Builder::new()
-        .register_descriptors(&encoded)?
-        .btree_map(["."])
-        .build(&json_types(&descriptors))?;
+    for package in ["boss.v1", "boss.raft.v1", "boss.peer.v1"] {
+        use_shared_calls(&out_dir.join(format!("{package}.rs")), "crate::grpc::Codec::default")?;
+    }
+    use_shared_calls(&encoded_dir.join("boss.v1.rs"), "crate::encoded::codec")?;
+    fs::write(out_dir.join("wire.rs"), format!("impl_wire!({});", wire_types(&descriptors)))?;
+    fs::write(out_dir.join("json.rs"), json::generate(&descriptors, &json_types(&descriptors))?)?;
     Ok(())
 }
 
+/// Makes tonic's generated code call `crate::grpc`, which its options cannot do. If a new version of
+/// tonic names other types, the generated code fails to compile.
+fn use_shared_calls(file: &Path, codec: &str) -> Result<()> {
+    let code = fs::read_to_string(file)?
+        .replace("tonic::client::Grpc<", "crate::grpc::Client<")
+        .replace("tonic::client::Grpc::", "crate::grpc::Client::")
+        .replace("tonic::server::Grpc::", "crate::grpc::Server::")
+        .replace("tonic_prost::ProstCodec::default", codec);
+    Ok(fs::write(file, code)?)
+}
+
+/// The messages that implement `Wire`, as a list of Rust paths: those of all RPCs, and `WIRE_ROOTS`.
+fn wire_types(descriptors: &Descriptors) -> String {
+    let services = descriptors.file.iter().flat_map(|file| &file.service);
+    let methods = services.flat_map(|service| &service.method);
+    let types = methods.flat_map(|method| [method.input_type(), method.output_type()]);
+    let types: BTreeSet<_> = types.chain(WIRE_ROOTS.iter().copied()).collect();
+    types.into_iter().map(|name| format!("crate::{},\n", rust_path(name))).collect()
+}
+
+/// Returns the path, below the crate's root, that prost gives a type such as `.boss.v1.Pod`.
+fn rust_path(name: &str) -> String {
+    let (modules, name) = name.trim_start_matches(".boss.").rsplit_once('.').unwrap_or_default();
+    let modules = modules.split('.').map(ToSnakeCase::to_snake_case);
+    modules.chain([name.to_upper_camel_case()]).collect::<Vec<_>>().join("::")
+}
+
 /// Returns the Rust expression for `MESSAGE_DESCRIPTORS`.
-fn message_descriptors(descriptors: &Descriptors) -> Result<String, Box<dyn Error>> {
+fn message_descriptors(descriptors: &Descriptors) -> Result<String> {
     let mut encoded = BTreeMap::new();
     for file in descriptors.file.iter().filter(|file| file.package() == "boss.v1") {
         let mut single = file.clone();
@@ -163,8 +207,8 @@ fn message_descriptors(descriptors: &Descriptors) -> Result<String, Box<dyn Erro
 }
 
 /// The types that get a JSON form: objects, the responses that clients receive, and the types of
-/// their fields. The generated code is large, and every other crate waits for it to compile.
-fn json_types(descriptors: &Descriptors) -> Vec<String> {
+/// their fields.
+fn json_types(descriptors: &Descriptors) -> BTreeSet<String> {
     let files = || descriptors.file.iter().filter(|file| file.package() == "boss.v1");
     let messages: BTreeMap<_, _> = files()
         .flat_map(|file| &file.message_type)
@@ -188,12 +232,12 @@ fn json_types(descriptors: &Descriptors) -> Vec<String> {
                 .extend(message.field.iter().chain(nested).map(|field| field.type_name().into()));
         }
     }
-    types.into_iter().collect()
+    types
 }
 
 /// Fails the build if a message has a secret field and a derived `Debug`, which would leak the
 /// secret into logs.
-fn check_secrets_are_hidden(descriptors: &Descriptors) -> Result<(), Box<dyn Error>> {
+fn check_secrets_are_hidden(descriptors: &Descriptors) -> Result<()> {
     for file in &descriptors.file {
         for message in &file.message_type {
             let name = format!("{}.{}", file.package(), message.name());
@@ -215,7 +259,7 @@ fn check_secrets_are_hidden(descriptors: &Descriptors) -> Result<(), Box<dyn Err
 
 /// Returns only the registry service, with the messages of `boss_proto::encoded` in place of the
 /// public ones.
-fn with_encoded_objects(mut descriptors: Descriptors) -> Result<Descriptors, Box<dyn Error>> {
+fn with_encoded_objects(mut descriptors: Descriptors) -> Result<Descriptors> {
     descriptors.file.retain(|file| file.service.iter().any(|service| service.name() == "Registry"));
     for file in &mut descriptors.file {
         file.message_type.clear();

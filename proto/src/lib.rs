@@ -57,8 +57,8 @@ pub mod sysctls;
 pub mod warm;
 
 pub use boss_messages::{
-    API_VERSION, FILE_DESCRIPTOR_SET, declare_send_sync, encoded, ids, key, kind, labels, object,
-    peer, raft, v1,
+    API_VERSION, FILE_DESCRIPTOR_SET, declare_send_sync, encoded, grpc, ids, key, kind, labels,
+    object, peer, raft, v1, wire,
 };
 
 /// The response header that carries warnings from admission policies, one line of text per value.

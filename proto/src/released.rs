@@ -18,7 +18,7 @@ use prost::{
 use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Label};
 
 use self::words::ReleasedValues;
-use crate::v1::Object;
+use crate::{v1::Object, wire::Wire};
 
 /// The apply versions before the newest, each with the list of fields that its servers know.
 const RELEASED: [(u32, &str); 12] = [
@@ -73,14 +73,14 @@ pub fn newer_words(object: &Object, version: u32) -> Vec<String> {
 #[must_use]
 pub fn without_newer_fields(object: &Object, version: u32) -> Object {
     let (_, known_bytes) = split(object, version);
-    Object::decode(&*known_bytes).unwrap_or_default()
+    Object::from_slice(&known_bytes).unwrap_or_default()
 }
 
 /// Returns the newer fields and values, and the object's encoding without the newer fields.
 fn split(object: &Object, version: u32) -> (VersionFilter, Vec<u8>) {
     let mut known_bytes = Vec::new();
     // User-facing paths start inside the envelope.
-    let encoded = object.encode_to_vec();
+    let encoded = object.to_vec();
     // Earlier versions know the same fields as the first listed one.
     let mut filter = VersionFilter {
         version: version.max(RELEASED[0].0),

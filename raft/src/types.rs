@@ -9,9 +9,9 @@ use boss_proto::{
     ids::ServerId,
     limits::{COMMAND_BYTES_MAX, COMMAND_OPERATIONS_MAX},
     raft::v1::{Command, Operation, operation::Action},
+    wire::{Input, Wire},
 };
 use bytes::Bytes;
-use prost::Message;
 
 use crate::state::{ApplyVersion, Outcome, record::may_share_buffer};
 
@@ -90,7 +90,7 @@ impl Proposal {
         if operations > COMMAND_OPERATIONS_MAX {
             return Err(BadProposal::TooManyOperations { operations });
         }
-        let encoded = Bytes::from(command.encode_to_vec());
+        let encoded = Bytes::from(command.to_vec());
         let may_be_large =
             ApplyVersion::from_number(command.format) >= ApplyVersion::WITH_LARGE_OBJECTS;
         let max = if may_be_large { COMMAND_BYTES_MAX } else { SMALL_COMMAND_BYTES_MAX };
@@ -120,7 +120,7 @@ impl Proposal {
     fn from_owned(encoded: Bytes) -> Result<Self, BadProposal> {
         // Most commands have one operation, but a vector's first growth allocates four.
         let mut command = Command { operations: Vec::with_capacity(1), ..Command::default() };
-        command.merge(encoded.clone()).map_err(BadProposal::Decode)?;
+        command.merge_input(Input::shared(&encoded)).map_err(BadProposal::Decode)?;
         Self::assemble(command, encoded)
     }
 
@@ -136,7 +136,7 @@ impl Proposal {
     #[must_use]
     pub fn command(&self) -> &Arc<Command> {
         self.command.get_or_init(|| {
-            let command = Command::decode(self.encoded.clone());
+            let command = Command::from_bytes(&self.encoded);
             Arc::new(command.expect("a proposal's bytes have been decoded before"))
         })
     }
@@ -254,6 +254,7 @@ mod tests {
         v1::{self, RequestId},
     };
     use proptest::{collection::vec, prelude::*};
+    use prost::Message;
 
     use super::*;
     use crate::state::{

@@ -26,6 +26,7 @@ use boss_raft::{
     Handle, PeerDialer,
     config::{Limits, Media},
 };
+use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 pub use self::build_error::BuildError;
@@ -140,13 +141,20 @@ pub enum RunError {
 impl App {
     /// Binds the ports, opens the data directory and starts Raft, without serving requests yet. On
     /// failure, all tasks that it started are stopped.
-    pub async fn build(config: Config, environment: Environment) -> Result<Self, BuildError> {
-        let tasks = environment.tasks.clone();
-        let result = Box::pin(Self::assemble(config, environment)).await;
-        if result.is_err() {
-            groups::stop_remaining(&tasks).await;
-        }
-        result
+    ///
+    /// The future is boxed, because the crate that polls an `async fn` compiles it, with all it awaits.
+    pub fn build(
+        config: Config,
+        environment: Environment,
+    ) -> BoxFuture<'static, Result<Self, BuildError>> {
+        Box::pin(async {
+            let tasks = environment.tasks.clone();
+            let result = Box::pin(Self::assemble(config, environment)).await;
+            if result.is_err() {
+                groups::stop_remaining(&tasks).await;
+            }
+            result
+        })
     }
 
     async fn assemble(config: Config, environment: Environment) -> Result<Self, BuildError> {
@@ -316,7 +324,11 @@ impl App {
 
     /// Serves until `shutdown` is cancelled or an essential component fails, then shuts down in
     /// order.
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), RunError> {
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), RunError>> {
+        Box::pin(self.serve_until(shutdown))
+    }
+
+    async fn serve_until(self, shutdown: CancellationToken) -> Result<(), RunError> {
         let Self {
             config,
             environment,

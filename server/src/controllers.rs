@@ -33,7 +33,7 @@ use boss_raft::{
 pub(crate) use self::maintenance::usage::usage_transaction;
 use self::{
     backpressure::Backpressure,
-    driver::Controller,
+    driver::{AnyController, Controller},
     events::{EventWriter, Recorder},
     failures::{FailureConditions, Failures},
     leader::Leader,
@@ -229,6 +229,17 @@ impl ControllerDeps {
         shared: &(Recorder, Failures, Backpressure),
         build: impl Fn(ControllerContext) -> C + Send + Sync + 'static,
     ) {
+        let build = Box::new(move |context| -> Box<dyn AnyController> { Box::new(build(context)) });
+        self.spawn_any(C::NAME, C::REPORTS_REJECTIONS, shared, build);
+    }
+
+    fn spawn_any(
+        &self,
+        name: &'static str,
+        reports_rejections: bool,
+        shared: &(Recorder, Failures, Backpressure),
+        build: Box<dyn Fn(ControllerContext) -> Box<dyn AnyController> + Send + Sync>,
+    ) {
         let handle = self.handle.clone();
         let clock = self.clock.clone();
         let sessions = self.sessions.clone();
@@ -241,9 +252,9 @@ impl ControllerDeps {
         let terminated_pods_max = self.terminated_pods_max;
         let ingress = self.ingress.clone();
         let build_for_term = move |term| {
-            let mut leader = Leader::new(handle.clone(), term, C::NAME);
-            if !C::REPORTS_REJECTIONS {
-                leader = leader.reporting_to(failures.clone(), C::NAME);
+            let mut leader = Leader::new(handle.clone(), term, name);
+            if !reports_rejections {
+                leader = leader.reporting_to(failures.clone(), name);
             }
             build(ControllerContext {
                 leader,
@@ -262,12 +273,13 @@ impl ControllerDeps {
             })
         };
         let run = driver::run(
+            name,
             self.handle.leadership(),
             self.clock.clone(),
             self.tasks.token(),
             build_for_term,
         );
-        self.tasks.spawn(C::NAME, OnExit::StopProcess, run);
+        self.tasks.spawn(name, OnExit::StopProcess, run);
     }
 }
 

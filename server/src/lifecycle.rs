@@ -1,5 +1,5 @@
 //! The life cycle log: what happened to each pod, in files on every server. Apply derives the events
-//! and queues them, and one thread writes them. See docs/decisions/0199-life-cycle-log.md.
+//! and queues them, and one thread writes them. See docs/decisions/0199-sandbox-history.md.
 
 mod backfill;
 mod derive;

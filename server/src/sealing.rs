@@ -17,10 +17,10 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     v1::{self, Object, Sealed, SealingKey, Secret, object::Body},
+    wire::Wire,
 };
 use boss_raft::state::{Record, View};
 use bytes::Bytes;
-use prost::Message;
 
 /// The interval at which the key file is reloaded. An operator typically adds a key and uses it
 /// soon afterwards.
@@ -122,7 +122,7 @@ impl Sealer {
     /// Seals a Secret's data with the given key.
     pub fn seal_with(&self, key_id: &str, secret: &mut Secret) -> Result<(), Error> {
         let data = std::mem::take(&mut secret.data);
-        let plaintext = Secret { data, ..Secret::default() }.encode_to_vec();
+        let plaintext = Secret { data, ..Secret::default() }.to_vec();
         secret.sealed =
             Some(self.seal_bytes(key_id, Kind::Secret, secret.metadata.as_ref(), &plaintext)?);
         Ok(())
@@ -132,7 +132,7 @@ impl Sealer {
     pub fn open(&self, secret: &Secret) -> Result<Secret, Error> {
         let Some(sealed) = &secret.sealed else { return Ok(secret.clone()) };
         let plaintext = self.open_bytes(sealed, Kind::Secret, secret.metadata.as_ref())?;
-        let data = Secret::decode(Bytes::from(plaintext)).map_err(|_| Error::Unreadable)?.data;
+        let data = Secret::from_bytes(&plaintext.into()).map_err(|_| Error::Unreadable)?.data;
         Ok(Secret { data, sealed: None, ..secret.clone() })
     }
 
@@ -183,9 +183,7 @@ impl Sealer {
     /// Encodes an object for a caller who may read it.
     pub fn encode_for_reader(&self, record: &Record) -> Result<Bytes, Error> {
         match record.kind() {
-            Kind::Secret | Kind::SigningKey => {
-                Ok(self.object_for_reader(record)?.encode_to_vec().into())
-            }
+            Kind::Secret | Kind::SigningKey => Ok(self.object_for_reader(record)?.to_vec().into()),
             _ => Ok(record.encoded().clone()),
         }
     }
@@ -244,7 +242,7 @@ pub fn redacted(record: &Record) -> Object {
 #[must_use]
 pub fn redacted_bytes(record: &Record) -> Bytes {
     match record.kind() {
-        Kind::Secret | Kind::SigningKey => redacted(record).encode_to_vec().into(),
+        Kind::Secret | Kind::SigningKey => redacted(record).to_vec().into(),
         _ => record.encoded().clone(),
     }
 }

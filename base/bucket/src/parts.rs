@@ -119,7 +119,7 @@ fn open(cipher: &LessSafeKey, part: &[u8]) -> Option<Vec<u8>> {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Other(error.to_string()))
+    boss_base::tasks::spawn_blocking(work).await.map_err(|error| Error::Other(error.to_string()))
 }
 
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {

@@ -146,7 +146,7 @@ impl ContextUpload {
             let files: Vec<_> =
                 missing.iter().map(|digest| directory.files[digest].clone()).collect();
             let (sender, receiver) = mpsc::channel(CHUNKS_QUEUED);
-            let reader = tokio::task::spawn_blocking(move || read_files(&files, &sender));
+            let reader = boss_base::tasks::spawn_blocking(move || read_files(&files, &sender));
             let stored = self.send(receiver).await?;
             reader.await.expect("the reader does not panic")?;
             if let Some((changed, _)) = missing.iter().zip(&stored).find(|(old, new)| old != new) {

@@ -51,7 +51,7 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
             let next_step = "give this container the bind mounts themselves";
             return Err(Error::unsupported("VolumesFrom with bind mounts", next_step));
         }
-        let checked = tokio::task::spawn_blocking(move || bound.iter().map(to_bind).collect());
+        let checked = boss_base::tasks::spawn_blocking(move || bound.iter().map(to_bind).collect());
         let checked: Result<Vec<Bind>> = checked.await.map_err(Error::internal)?;
         binds = checked?;
         binds::add_to_pod(container.pod.spec.get_or_insert_default(), &binds);

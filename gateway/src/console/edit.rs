@@ -89,7 +89,7 @@ pub(super) async fn save(client: &Client, mut params: Params) -> MethodResult {
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, Problem> {
-    match tokio::task::spawn_blocking(work).await {
+    match boss_base::tasks::spawn_blocking(work).await {
         Ok(result) => result.map_err(Problem::invalid),
         Err(error) => Err(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
     }

@@ -290,7 +290,7 @@ impl Backend for Call {
         {
             Ok(machine::handle(request))
         } else {
-            tokio::task::spawn_blocking(|| machine::handle(request)).await
+            boss_base::tasks::spawn_blocking(|| machine::handle(request)).await
         };
         if is_thawing {
             self.agent.is_frozen.send_replace(false);

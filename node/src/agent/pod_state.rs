@@ -69,7 +69,7 @@ impl SandboxIndex {
             );
             Ok(PodExport { roots, has_memory, sandbox, index, uid })
         };
-        tokio::task::spawn_blocking(export).await.map_err(|_| no_files())?
+        boss_base::tasks::spawn_blocking(export).await.map_err(|_| no_files())?
     }
 
     /// Freezes the running sandboxes of a pod, as far as the node can.

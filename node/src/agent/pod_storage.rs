@@ -37,7 +37,7 @@ impl Store for PodStorage {
             let pods = storage.index.entries();
             pods.iter().flat_map(|(uid, entry)| storage.items_of(uid, entry, scope)).collect()
         };
-        Box::pin(async { tokio::task::spawn_blocking(list).await.unwrap_or_default() })
+        Box::pin(async { boss_base::tasks::spawn_blocking(list).await.unwrap_or_default() })
     }
 }
 
@@ -77,7 +77,7 @@ impl PodStorage {
                 tracing::warn!(sandbox = %id, %error, "cannot remove the log of an exited sandbox");
             }
         };
-        let removal = async { drop(tokio::task::spawn_blocking(remove).await) };
+        let removal = async { drop(boss_base::tasks::spawn_blocking(remove).await) };
         Some(item.removable(exit.finished_at_us / 1_000_000, removal))
     }
 }

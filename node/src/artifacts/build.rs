@@ -1,5 +1,5 @@
 //! The store's part of image builds: build contexts, and the steps that need no sandbox. The result
-//! of each step is a snapshot. See decision 0142.
+//! of each step is a snapshot. See decision 0140.
 
 mod checksum;
 mod context;

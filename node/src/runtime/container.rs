@@ -323,7 +323,8 @@ impl Provider for ContainerProvider {
         let layer = layer.to_owned();
         Box::pin(async move {
             let Some((from, to)) = ranges.filter(|(from, to)| from != to) else { return Ok(()) };
-            let shifted = tokio::task::spawn_blocking(move || ownership::shift(&layer, from, to));
+            let shifted =
+                boss_base::tasks::spawn_blocking(move || ownership::shift(&layer, from, to));
             shifted.await.map_err(io::Error::other).flatten().map_err(create_error)
         })
     }

@@ -29,7 +29,7 @@ impl Store for ConvertedImages {
             let caches = [VM_IMAGES, VM_DISKS, WASM_MODULES].map(|name| state_dir.join(name));
             caches.iter().flat_map(|cache| children(cache)).filter_map(item).collect()
         };
-        Box::pin(async { tokio::task::spawn_blocking(list).await.unwrap_or_default() })
+        Box::pin(async { boss_base::tasks::spawn_blocking(list).await.unwrap_or_default() })
     }
 }
 
@@ -48,6 +48,6 @@ fn item(path: PathBuf) -> Option<Item> {
         Some(cache) => Cache::open(cache).map(|cache| cache.remove(&path)),
         None => fs::remove_file(&path),
     };
-    let removal = async { drop(tokio::task::spawn_blocking(remove).await) };
+    let removal = async { drop(boss_base::tasks::spawn_blocking(remove).await) };
     Some(item.removable(metadata.ctime().unsigned_abs(), removal))
 }

@@ -27,7 +27,7 @@ impl Drop for Reservation {
 
 /// Returns such files of these processes.
 pub(crate) async fn find(pids: Vec<u32>) -> Vec<OpenFile> {
-    tokio::task::spawn_blocking(move || inodes::find(&pids)).await.unwrap_or_default()
+    boss_base::tasks::spawn_blocking(move || inodes::find(&pids)).await.unwrap_or_default()
 }
 
 /// Records the files of the frozen container in `dir`, before it is hibernated. A VM has no `pids`.
@@ -46,7 +46,7 @@ pub(super) async fn record(dir: &Path, pids: Vec<u32>) -> io::Result<Reservation
         }
         Ok(Reservation(Some(device)))
     };
-    tokio::task::spawn_blocking(record).await?
+    boss_base::tasks::spawn_blocking(record).await?
 }
 
 /// Adds the record of the sandbox in `dir`, if it has one, to its checkpoint.
@@ -83,7 +83,8 @@ pub(super) async fn compare(dir: &Path, pids: impl FnOnce() -> Vec<u32>) {
         files::write_without_sync(&dir, CHANGED, &changed)?;
         RootDevice::of_sandbox(&dir)?.remove()
     };
-    let compared = tokio::task::spawn_blocking(compare).await.map_err(io::Error::other).flatten();
+    let compared =
+        boss_base::tasks::spawn_blocking(compare).await.map_err(io::Error::other).flatten();
     if let Err(error) = compared {
         tracing::warn!(%error, "cannot compare the inode numbers of a restored container");
     }

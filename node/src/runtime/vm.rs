@@ -370,7 +370,7 @@ impl VmProvider {
             helper::sweep_images(&images);
             download::sweep(&downloads);
         };
-        let _ = tokio::task::spawn_blocking(sweep).await;
+        let _ = boss_base::tasks::spawn_blocking(sweep).await;
     }
 }
 
@@ -615,7 +615,7 @@ impl Suspend for VmProvider {
             if let Ok(checkpoint) = checkpoint::save(dir).await {
                 let synced = [dir.to_owned(), checkpoint.dir().to_owned()];
                 let sync = move || synced.iter().try_for_each(|dir| fsync::sync_tree(dir));
-                drop(tokio::task::spawn_blocking(move || checkpoint.sync_with(sync)));
+                drop(boss_base::tasks::spawn_blocking(move || checkpoint.sync_with(sync)));
             }
             Ok(())
         })

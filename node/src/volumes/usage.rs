@@ -39,7 +39,7 @@ pub(super) async fn wait_until_limit_exceeded(volumes: Vec<LimitedVolume>) -> Si
     measured.retain(|volume| !is_mounted(&volume.dir).unwrap_or(false));
     while !measured.is_empty() {
         tokio::time::sleep(MEASURE_INTERVAL).await;
-        let measurement = tokio::task::spawn_blocking(move || {
+        let measurement = boss_base::tasks::spawn_blocking(move || {
             let exceeded = measured.iter().find_map(check_limit);
             (measured, exceeded)
         });

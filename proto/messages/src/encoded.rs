@@ -5,16 +5,15 @@
 
 mod parts;
 
-use std::marker::PhantomData;
-
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::Message;
-use tonic::{
-    Status,
-    codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder},
-};
+use tonic::{Status, codec::BufferSettings};
 
-use crate::v1;
+use crate::{
+    grpc::Codec,
+    v1,
+    wire::{Wire, impl_wire},
+};
 
 /// The initial size of a response buffer. A typical object fits, and twenty thousand idle watches
 /// cost ten megabytes.
@@ -139,70 +138,25 @@ pub struct WatchEvent {
     pub revision: u64,
 }
 
-/// A protobuf codec like tonic's, with buffers sized for one message at a time.
-#[derive(Debug, Clone)]
-pub struct Codec<T, U>(PhantomData<(T, U)>);
+impl_wire!(WriteRequest, WriteResponse, DeleteResponse, GetResponse, ListResponse, WatchResponse);
 
-impl<T, U> Default for Codec<T, U> {
-    fn default() -> Self {
-        Self(PhantomData)
+/// A codec that limits the elements of a request, with buffers sized for one message at a time.
+#[must_use]
+pub fn codec<T: Wire + Default>() -> Codec<T> {
+    Codec {
+        decode,
+        receive_buffer: BufferSettings::new(REQUEST_BUFFER_BYTES, FRAME_BYTES),
+        send_buffer: BufferSettings::new(BUFFER_BYTES, FRAME_BYTES),
     }
 }
 
-impl<T, U> tonic::codec::Codec for Codec<T, U>
-where
-    T: Message + Send + 'static,
-    U: Message + Default + Send + 'static,
-{
-    type Encode = T;
-    type Decode = U;
-    type Encoder = Codec<T, U>;
-    type Decoder = Codec<T, U>;
-
-    fn encoder(&mut self) -> Self {
-        Self::default()
+#[expect(clippy::disallowed_methods, reason = "a codec can only report errors as a Status")]
+fn decode<T: Wire + Default>(encoded: Bytes) -> Result<T, Status> {
+    if parts::has_too_many_elements::<T>(&encoded) {
+        return Err(Status::out_of_range(TOO_MANY_PARTS));
     }
-
-    fn decoder(&mut self) -> Self {
-        Self::default()
-    }
-}
-
-impl<T: Message, U> Encoder for Codec<T, U> {
-    type Item = T;
-    type Error = Status;
-
-    fn encode(&mut self, item: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // Reserve once, so that a large list page does not grow the buffer repeatedly.
-        buffer.reserve(item.encoded_len());
-        item.encode(buffer).expect("the buffer grows as needed");
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, FRAME_BYTES)
-    }
-}
-
-impl<T, U: Message + Default + 'static> Decoder for Codec<T, U> {
-    type Item = U;
-    type Error = Status;
-
-    #[expect(clippy::disallowed_methods, reason = "a codec can only report errors as a Status")]
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // The message is contiguous in the buffer.
-        if parts::has_too_many_elements::<U>(buffer.chunk()) {
-            return Err(Status::out_of_range(TOO_MANY_PARTS));
-        }
-        let decode_error = |error: prost::DecodeError| {
-            Status::internal(format!("the message cannot be read: {error}"))
-        };
-        U::decode(buffer).map(Some).map_err(decode_error)
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(REQUEST_BUFFER_BYTES, FRAME_BYTES)
-    }
+    T::from_bytes(&encoded)
+        .map_err(|error| Status::internal(format!("the message cannot be read: {error}")))
 }
 
 #[allow(

@@ -2,7 +2,9 @@
 //! It is separate so that an edit of the object model does not recompile them. Use it through `boss-proto`.
 
 pub mod encoded;
+pub mod grpc;
 pub mod ids;
+mod json;
 pub mod key;
 pub mod kind;
 pub mod labels;
@@ -10,6 +12,7 @@ pub mod limits;
 pub mod object;
 mod redacted;
 mod send_sync;
+pub mod wire;
 
 #[allow(
     clippy::all,
@@ -21,7 +24,6 @@ mod send_sync;
 pub mod v1 {
     //! Messages and services of the public API.
     tonic::include_proto!("boss.v1");
-    include!(concat!(env!("OUT_DIR"), "/boss.v1.serde.rs"));
 }
 
 pub mod raft {

@@ -7,6 +7,7 @@ use boss_base::{
     stage_cpu::StageCpu,
     tasks::{OnExit, Tasks},
 };
+use futures_util::future::BoxFuture;
 use openraft::{Raft, SnapshotPolicy};
 use tokio::sync::watch;
 
@@ -41,21 +42,20 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Opens the data directory and starts the server. It does not form a cluster by itself.
-pub async fn start(
+///
+/// The future is boxed, because the crate that polls an `async fn` compiles it, with all it awaits.
+pub fn start(
     config: Config,
     dialer: PeerDialer,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
-) -> Result<Handle, StartError> {
-    let tasks = tasks.group();
-    match start_in_task_group(&config, dialer, clock, tasks.clone()).await {
-        Ok(handle) => Ok(handle),
-        Err(error) => {
-            // Tasks that already started, such as the log writer, must not outlive the failure.
-            tasks.cancel();
-            Err(error)
-        }
-    }
+) -> BoxFuture<'static, Result<Handle, StartError>> {
+    Box::pin(async move {
+        let tasks = tasks.group();
+        let started = start_in_task_group(&config, dialer, clock, tasks.clone()).await;
+        // Tasks that already started, such as the log writer, must not outlive a failure.
+        started.inspect_err(|_| tasks.cancel())
+    })
 }
 
 async fn start_in_task_group(

@@ -1,5 +1,5 @@
 //! Paces the eviction of decoded pods, which visits pods round-robin as the CLOCK algorithm does.
-//! See docs/decisions/0101-pods-in-memory.md.
+//! See docs/decisions/0101-registry-in-memory.md.
 
 use std::sync::Arc;
 

@@ -12,9 +12,9 @@ use boss_proto::{
     limits::OBJECT_BYTES_MAX,
     selector::{Field, Selector},
     v1::{self, ObjectMeta, object::Body},
+    wire::Wire,
 };
 use bytes::Bytes;
-use prost::Message;
 
 use super::{digest::Digest, summary::PodSummary};
 
@@ -96,7 +96,7 @@ impl std::fmt::Debug for LazyObject {
 }
 
 fn decode(encoded: &Bytes) -> v1::Object {
-    v1::Object::decode(encoded.clone())
+    v1::Object::from_bytes(encoded)
         .expect("the bytes were encoded from an object or already decoded once")
 }
 
@@ -128,7 +128,7 @@ impl Record {
     /// body or metadata.
     #[must_use]
     pub fn new(object: v1::Object) -> Option<Self> {
-        let encoded = Bytes::from(object.encode_to_vec());
+        let encoded = Bytes::from(object.to_vec());
         // Byte fields are slices of the incoming message, which may hold many other objects, so
         // copy them by decoding.
         if may_share_buffer(&object) {
@@ -142,7 +142,7 @@ impl Record {
     #[must_use]
     pub fn decode(encoded: Bytes) -> Option<Self> {
         // Decode from a slice, so that the object owns its memory and pins no other buffer.
-        let object = v1::Object::decode(&*encoded).ok()?;
+        let object = v1::Object::from_slice(&encoded).ok()?;
         Self::assemble(object, encoded)
     }
 

@@ -18,6 +18,7 @@ use boss_proto::{
         ClaimRequest, LabelRequirement, NodeSelectorTerm, Object, ObjectMeta, OwnerReference, Pod,
         PodSpec, PreferredTerm, RequestId, SandboxPool, object::Body,
     },
+    wire::Wire,
 };
 use boss_raft::state::{Digest, Record, View, feasible::HOSTNAME_LABEL, pools, rbac::Attributes};
 use prost::Message;
@@ -57,7 +58,7 @@ pub(crate) fn pool_key(request: &ClaimRequest) -> Key {
 /// template, the namespace's minimum isolation and the pool's [`inputs`], so changing any of them
 /// replaces the unclaimed pods.
 pub(crate) fn template_hash(view: &View, pool: &Record) -> String {
-    let template = pool.object.template().map(Message::encode_to_vec).unwrap_or_default();
+    let template = pool.object.template().map(Wire::to_vec).unwrap_or_default();
     let min_isolation = runtime::min_isolation(view, &pool.key.namespace);
     let versions = inputs::versions(view, pool);
     let mut parts = vec![pool.metadata().uid.as_bytes(), min_isolation.as_bytes(), &template];

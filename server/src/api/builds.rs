@@ -11,6 +11,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     v1::{self, builds_server::Builds, txn_operation, txn_result},
+    wire::Wire,
 };
 use boss_raft::{Handle, state::Digest};
 use bytes::Bytes;
@@ -126,7 +127,7 @@ fn secret(
 
 fn created_build(reply: Reply) -> Option<v1::Build> {
     let object = match reply {
-        Reply::Written(written) => prost::Message::decode(written.object).ok()?,
+        Reply::Written(written) => Wire::from_bytes(&written.object).ok()?,
         Reply::Txn(txn) => match txn.results.into_iter().next()?.result? {
             txn_result::Result::Written(written) => written.object?,
             _ => return None,

@@ -295,7 +295,7 @@ pub(super) fn unexpected_reply() -> Error {
 #[cfg(test)]
 mod tests {
     use boss_proto::{
-        encoded::Codec,
+        encoded,
         v1::{StreamedWrite, TxnOperation, streamed_write::Operation},
     };
     use prost::Message;
@@ -306,7 +306,7 @@ mod tests {
     async fn stream_error(message: &[u8]) -> String {
         // The gRPC frame header: not compressed, and the length.
         let framed = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
-        let codec = Codec::<WriteStreamResponse, WriteStreamRequest>::default();
+        let codec = encoded::codec::<WriteStreamRequest>();
         let mut input = Streaming::new_request(
             codec,
             axum::body::Body::from(framed),

@@ -24,6 +24,7 @@ use boss_proto::{
         UpdateRequest, create_token_request::Subject as TokenSubject, revoke_request,
         tokens_server::Tokens,
     },
+    wire::Wire,
 };
 use boss_raft::state::{
     Rejection, View,
@@ -31,7 +32,6 @@ use boss_raft::state::{
     rbac::{Attributes, service_account_of, service_account_username},
 };
 use pbjson_types::Timestamp;
-use prost::Message;
 use tonic::{Request, Response, Status};
 
 use self::issue::Audience;
@@ -222,7 +222,10 @@ impl TokensService {
             failpoints::reach("revoke.proposed");
             match submitted.map(|submission| submission.reply) {
                 Ok(Reply::Written(written)) => {
-                    return revoke_response(Object::decode(written.object).ok(), written.revision);
+                    return revoke_response(
+                        Object::from_bytes(&written.object).ok(),
+                        written.revision,
+                    );
                 }
                 Ok(_) => {
                     return Err(Error::Unavailable(

@@ -11,9 +11,9 @@ use boss_proto::{
         ClaimRequest, CreateRequest, DeleteRequest, Object, PatchRequest, Preconditions,
         UpdateRequest,
     },
+    wire::Wire,
 };
 use boss_raft::state::{Digest, Record, View};
-use prost::Message;
 use serde_json::json;
 
 use super::leader::Write;
@@ -138,7 +138,7 @@ impl Admission {
         self.admit(view, &request, admission::Write::Patch)
     }
 
-    fn admit<R: Message + Clone>(
+    fn admit<R: Wire + Clone>(
         &self,
         view: &View,
         request: &R,
@@ -153,7 +153,7 @@ impl Admission {
     fn run(
         &self,
         view: &View,
-        request: &impl Message,
+        request: &impl Wire,
         admit: impl Fn(&View, LeaderInputs<'_>) -> Result<Write, Refusal>,
     ) -> Result<Write, Refusal> {
         let inputs = LeaderInputs {
@@ -168,7 +168,7 @@ impl Admission {
         };
         match (admit(view, inputs), &self.webhooks) {
             (Err(Refusal::WebhookPending { .. }), Some(webhooks)) => {
-                let id = Digest::of(&[self.identity.uid.as_bytes(), &request.encode_to_vec()]);
+                let id = Digest::of(&[self.identity.uid.as_bytes(), &request.to_vec()]);
                 webhooks.try_admit(view, (id, self.round), |view, calls| {
                     calls.replay(inputs, |inputs| admit(view, inputs))
                 })

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::{backoff::Backoff, clock::Clock, stage_cpu::StageCpu};
 use boss_raft::{Leadership, ProposeError};
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,22 @@ pub(crate) trait Controller: Send + 'static {
 
     /// Resolves when a watched object may have changed since the last reconcile began.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+/// A [`Controller`] without its type, so that the driver is compiled once.
+pub(crate) trait AnyController: Send {
+    fn boxed_reconcile(&mut self) -> BoxFuture<'_, Result<NextRun, Error>>;
+    fn boxed_changed(&mut self) -> BoxFuture<'_, ()>;
+}
+
+impl<C: Controller> AnyController for C {
+    fn boxed_reconcile(&mut self) -> BoxFuture<'_, Result<NextRun, Error>> {
+        Box::pin(self.reconcile())
+    }
+
+    fn boxed_changed(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.changed())
+    }
 }
 
 /// The trigger of the next reconcile.
@@ -57,23 +74,24 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Runs until `stopping` is cancelled, with a new controller from `build` for every term that this
 /// server leads.
-pub(crate) async fn run<C: Controller>(
+pub(crate) async fn run(
+    name: &'static str,
     mut leadership: watch::Receiver<Leadership>,
     clock: Arc<dyn Clock>,
     stopping: CancellationToken,
-    build: impl Fn(u64) -> C,
+    build: impl Fn(u64) -> Box<dyn AnyController>,
 ) {
     let lead = async {
         // An error means that Raft has shut down.
         while let Ok(term) = next_term(&mut leadership).await {
-            tracing::debug!(controller = C::NAME, term, "started");
+            tracing::debug!(controller = name, term, "started");
             let mut controller = build(term);
-            let work = Box::pin(reconcile_loop(&mut controller, &*clock));
+            let work = Box::pin(reconcile_loop(name, &mut *controller, &*clock));
             tokio::select! {
                 () = leadership_lost(&mut leadership, term) => {}
-                () = StageCpu::new(C::NAME).measure_future(work) => {}
+                () = StageCpu::new(name).measure_future(work) => {}
             }
-            tracing::debug!(controller = C::NAME, term, "stopped");
+            tracing::debug!(controller = name, term, "stopped");
         }
     };
     stopping.run_until_cancelled(lead).await;
@@ -93,21 +111,21 @@ async fn leadership_lost(leadership: &mut watch::Receiver<Leadership>, term: u64
         leadership.wait_for(|state| !(state.is_self && state.ready && state.term == term)).await;
 }
 
-async fn reconcile_loop<C: Controller>(controller: &mut C, clock: &dyn Clock) {
+async fn reconcile_loop(name: &str, controller: &mut dyn AnyController, clock: &dyn Clock) {
     let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
     loop {
-        match controller.reconcile().await {
+        match controller.boxed_reconcile().await {
             Ok(NextRun::OnChange) => {
                 backoff.reset();
-                controller.changed().await;
+                controller.boxed_changed().await;
             }
             Ok(NextRun::Within(time)) => {
                 backoff.reset();
                 // A change and a timeout both trigger a reconcile.
-                let _ = tokio::time::timeout(time, controller.changed()).await;
+                let _ = tokio::time::timeout(time, controller.boxed_changed()).await;
             }
             Err(error) => {
-                tracing::warn!(controller = C::NAME, %error, "reconcile failed; trying again");
+                tracing::warn!(controller = name, %error, "reconcile failed; trying again");
                 tokio::time::sleep(backoff.next_delay(clock)).await;
             }
         }
@@ -173,11 +191,17 @@ mod tests {
         let log = Arc::new(Log::default());
         let stopping = CancellationToken::new();
         let probe = log.clone();
-        let build = move |_| {
+        let build = move |_| -> Box<dyn AnyController> {
             probe.created.fetch_add(1, Ordering::SeqCst);
-            Probe { log: probe.clone(), failures }
+            Box::new(Probe { log: probe.clone(), failures })
         };
-        let running = tokio::spawn(run(receiver, Arc::new(SystemClock), stopping.clone(), build));
+        let running = tokio::spawn(run(
+            Probe::NAME,
+            receiver,
+            Arc::new(SystemClock),
+            stopping.clone(),
+            build,
+        ));
         Fixture { log, leadership, stopping, running }
     }
 

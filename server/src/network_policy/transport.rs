@@ -10,7 +10,7 @@ use std::{
 };
 
 use boss_proto::{
-    encoded::Codec,
+    encoded,
     limits::REQUEST_BYTES_MAX,
     v1::{NetworkRulesUpdate, WatchNetworkRulesRequest, network_rules_server::SERVICE_NAME},
 };
@@ -54,7 +54,7 @@ async fn respond(
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
-    let codec = Codec::<NetworkRulesUpdate, WatchNetworkRulesRequest>::default();
+    let codec = encoded::codec::<WatchNetworkRulesRequest>();
     let mut messages = Streaming::new_request(codec, body, None, Some(REQUEST_BYTES_MAX));
     let missing = || Error::invalid("request", "is missing", "send a WatchNetworkRulesRequest");
     let message = messages.message().await?.ok_or_else(missing)?;
@@ -114,7 +114,7 @@ mod tests {
         let end = Err(Error::Unavailable("shutting down".to_owned()).into());
         let body =
             Updates(stream::iter(updates.clone().map(Ok)).chain(stream::iter([end])).boxed());
-        let codec = Codec::<WatchNetworkRulesRequest, NetworkRulesUpdate>::default();
+        let codec = encoded::codec::<NetworkRulesUpdate>();
         let mut read = Streaming::new_response(codec, body, StatusCode::OK, None, None);
         for update in updates {
             assert_eq!(read.message().await.unwrap(), Some(update));

@@ -12,9 +12,9 @@ use boss_proto::{
     key::Key,
     snapshots,
     v1::{NodeAffinity, PodSpec},
+    wire::Wire,
 };
 use boss_raft::state::Record;
-use prost::Message;
 
 use super::{
     architectures::Architectures,
@@ -113,7 +113,7 @@ pub(super) fn shape_of(spec: &PodSpec) -> Vec<u8> {
         ports.retain(|port| port.host_port > 0);
         *container = boss_proto::v1::Container { resources, ports, ..Default::default() };
     }
-    let mut shape = shape.encode_to_vec();
+    let mut shape = shape.to_vec();
     // The features that the containers need also matter, because not every provider has all of
     // them.
     for needed in features_of(spec).into_iter().chain(operations_of(spec)) {

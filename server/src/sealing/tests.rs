@@ -45,7 +45,7 @@ fn a_sealed_secret_hides_its_data_and_round_trips() {
     let (sealer, id) = sealer();
     let mut sealed = secret("s", "u1");
     sealer.seal_with(&id, &mut sealed).unwrap();
-    assert!(!contains_canary(&sealed.encode_to_vec()));
+    assert!(!contains_canary(&sealed.to_vec()));
     assert_eq!(sealer.open(&sealed).unwrap(), secret("s", "u1"));
 }
 

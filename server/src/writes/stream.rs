@@ -17,11 +17,11 @@ use boss_proto::{
         self, StreamedResult, StreamedWrite, WriteRefusal, WriteStreamRequest, WriteStreamResponse,
         streamed_result,
     },
+    wire::Wire,
 };
 use boss_raft::{ProposeError, state::Outcome};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, future::BoxFuture, stream::FuturesOrdered};
-use prost::Message;
 
 use self::{backlog::Backlog, draft::EntryBuilder, permits::PermitSource};
 use super::{
@@ -491,7 +491,7 @@ fn to_streamed_result(
 fn returned_object(object: Bytes, return_object: bool) -> Result<Option<v1::Object>, Error> {
     let decode_error =
         |error| Error::BadMessage(format!("a written object cannot be read: {error}"));
-    return_object.then(|| v1::Object::decode(object).map_err(decode_error)).transpose()
+    return_object.then(|| v1::Object::from_bytes(&object).map_err(decode_error)).transpose()
 }
 
 fn to_refused_outcome(error: Error) -> streamed_result::Outcome {

@@ -10,6 +10,7 @@ use boss_proto::{
         DeleteRequest, GetResponse, PatchRequest, StreamedWrite, TxnRequest, TxnResponse,
         TxnResult, UpdateRequest, streamed_write, txn_result::Result as TxnOutcome,
     },
+    wire::Wire,
 };
 use boss_raft::state::{Record, TxnOpResult};
 use bytes::Bytes;
@@ -107,38 +108,38 @@ impl IncomingWrite {
     pub(super) fn encode(&self) -> (&'static str, Bytes) {
         match self {
             Self::Decoded(write) => write.encode(),
-            Self::Encoded(method, request) => (*method, request.encode_to_vec().into()),
-            Self::Forks(request) => (FORK, request.encode_to_vec().into()),
+            Self::Encoded(method, request) => (*method, request.to_vec().into()),
+            Self::Forks(request) => (FORK, request.to_vec().into()),
         }
     }
 
     /// Decodes the output of [`IncomingWrite::encode`]. An object to be stored stays encoded.
     pub(super) fn decode(method: &str, request: Bytes) -> Result<Self, Error> {
-        let decoded = match method {
-            CREATE => WriteRequest::decode(request).map(Self::create),
-            UPDATE => WriteRequest::decode(request).map(Self::update),
-            UPDATE_STATUS => WriteRequest::decode(request).map(Self::update_status),
-            PATCH => {
-                PatchRequest::decode(request).map(|request| Self::Decoded(Write::Patch(request)))
-            }
-            APPLY => {
-                ApplyRequest::decode(request).map(|request| Self::Decoded(Write::Apply(request)))
-            }
-            DELETE => {
-                DeleteRequest::decode(request).map(|request| Self::Decoded(Write::Delete(request)))
-            }
-            TXN => TxnRequest::decode(request).map(|request| Self::Decoded(Write::Txn(request))),
-            FORK => v1::CreateForks::decode(request).map(|request| Self::Forks(Box::new(request))),
-            CLAIM => v1::ClaimRequest::decode(request)
-                .map(|request| Self::Decoded(Write::Claim(Box::new(request)))),
-            DELETE_COLLECTION => DeleteCollectionRequest::decode(request)
-                .map(|request| Self::Decoded(Write::DeleteCollection(request))),
-            other => {
-                return Err(Error::BadMessage(format!(
-                    "{other:?} is not a write that can be forwarded"
-                )));
-            }
-        };
+        let decoded =
+            match method {
+                CREATE => WriteRequest::from_bytes(&request).map(Self::create),
+                UPDATE => WriteRequest::from_bytes(&request).map(Self::update),
+                UPDATE_STATUS => WriteRequest::from_bytes(&request).map(Self::update_status),
+                PATCH => PatchRequest::from_bytes(&request)
+                    .map(|request| Self::Decoded(Write::Patch(request))),
+                APPLY => ApplyRequest::from_bytes(&request)
+                    .map(|request| Self::Decoded(Write::Apply(request))),
+                DELETE => DeleteRequest::from_bytes(&request)
+                    .map(|request| Self::Decoded(Write::Delete(request))),
+                TXN => TxnRequest::from_bytes(&request)
+                    .map(|request| Self::Decoded(Write::Txn(request))),
+                FORK => v1::CreateForks::from_bytes(&request)
+                    .map(|request| Self::Forks(Box::new(request))),
+                CLAIM => v1::ClaimRequest::from_bytes(&request)
+                    .map(|request| Self::Decoded(Write::Claim(Box::new(request)))),
+                DELETE_COLLECTION => DeleteCollectionRequest::from_bytes(&request)
+                    .map(|request| Self::Decoded(Write::DeleteCollection(request))),
+                other => {
+                    return Err(Error::BadMessage(format!(
+                        "{other:?} is not a write that can be forwarded"
+                    )));
+                }
+            };
         Ok(decoded.map_err(decode_refusal)?)
     }
 
@@ -243,25 +244,25 @@ impl Reply {
 
     pub(super) fn encode(&self) -> Bytes {
         Bytes::from(match self {
-            Self::Written(response) => response.encode_to_vec(),
-            Self::Deleted(response) => response.encode_to_vec(),
-            Self::Txn(response) => response.encode_to_vec(),
-            Self::CollectionDeleted(response) => response.encode_to_vec(),
-            Self::Claimed(response) => response.encode_to_vec(),
+            Self::Written(response) => response.to_vec(),
+            Self::Deleted(response) => response.to_vec(),
+            Self::Txn(response) => response.to_vec(),
+            Self::CollectionDeleted(response) => response.to_vec(),
+            Self::Claimed(response) => response.to_vec(),
         })
     }
 
     /// Decodes the response to a write of this method.
     pub(super) fn decode(method: &str, encoded: Bytes) -> Result<Self, Error> {
         let decoded = match method {
-            DELETE => DeleteResponse::decode(encoded).map(Self::Deleted),
-            TXN | FORK => TxnResponse::decode(encoded).map(Self::Txn),
+            DELETE => DeleteResponse::from_bytes(&encoded).map(Self::Deleted),
+            TXN | FORK => TxnResponse::from_bytes(&encoded).map(Self::Txn),
             DELETE_COLLECTION => {
-                DeleteCollectionResponse::decode(encoded).map(Self::CollectionDeleted)
+                DeleteCollectionResponse::from_bytes(&encoded).map(Self::CollectionDeleted)
             }
-            CLAIM => v1::ClaimResponse::decode(encoded).map(Self::Claimed),
+            CLAIM => v1::ClaimResponse::from_bytes(&encoded).map(Self::Claimed),
             // All other methods store an object.
-            _ => WriteResponse::decode(encoded).map(Self::Written),
+            _ => WriteResponse::from_bytes(&encoded).map(Self::Written),
         };
         decoded.map_err(|error| {
             Error::BadMessage(format!("the leader's response cannot be decoded: {error}"))
@@ -300,15 +301,15 @@ impl Write {
     /// Returns the method and the encoded request.
     fn encode(&self) -> (&'static str, Bytes) {
         let (method, encoded) = match self {
-            Self::Create(request) => (CREATE, request.encode_to_vec()),
-            Self::Update(request) => (UPDATE, request.encode_to_vec()),
-            Self::UpdateStatus(request) => (UPDATE_STATUS, request.encode_to_vec()),
-            Self::Patch(request) => (PATCH, request.encode_to_vec()),
-            Self::Apply(request) => (APPLY, request.encode_to_vec()),
-            Self::Delete(request) => (DELETE, request.encode_to_vec()),
-            Self::Txn(request) => (TXN, request.encode_to_vec()),
-            Self::Claim(request) => (CLAIM, request.encode_to_vec()),
-            Self::DeleteCollection(request) => (DELETE_COLLECTION, request.encode_to_vec()),
+            Self::Create(request) => (CREATE, request.to_vec()),
+            Self::Update(request) => (UPDATE, request.to_vec()),
+            Self::UpdateStatus(request) => (UPDATE_STATUS, request.to_vec()),
+            Self::Patch(request) => (PATCH, request.to_vec()),
+            Self::Apply(request) => (APPLY, request.to_vec()),
+            Self::Delete(request) => (DELETE, request.to_vec()),
+            Self::Txn(request) => (TXN, request.to_vec()),
+            Self::Claim(request) => (CLAIM, request.to_vec()),
+            Self::DeleteCollection(request) => (DELETE_COLLECTION, request.to_vec()),
         };
         (method, Bytes::from(encoded))
     }

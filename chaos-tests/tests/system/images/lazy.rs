@@ -283,6 +283,10 @@ mod long {
         // Nothing is left to evict.
         lazy.objects().iter().for_each(|path| fs::remove_file(path).unwrap());
         disk.leave_free(0);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test asks whether the read has finished"
+        )]
         let read = tokio::task::spawn_blocking(move || fs::read(file.unwrap()));
         let has_tried = async || {
             let log = lazy.test.cluster.log_of("node-2");

@@ -432,7 +432,7 @@ impl<'a> Mirror<'a> {
         work: F,
     ) -> impl Future<Output = io::Result<T>> + use<T, F> {
         let local = Arc::clone(&self.local);
-        let task = tokio::task::spawn_blocking(move || work(&local));
+        let task = boss_base::tasks::spawn_blocking(move || work(&local));
         async { task.await.map_err(io::Error::other)? }
     }
 }

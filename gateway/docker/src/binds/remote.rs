@@ -107,7 +107,7 @@ impl Remote {
         let (writer, reader) = duplex(CHUNK_BYTES);
         let output = BufWriter::with_capacity(CHUNK_BYTES, SyncIoBridge::new(writer));
         let local = Arc::clone(local);
-        let packing = tokio::task::spawn_blocking(move || local.pack(entries, output));
+        let packing = boss_base::tasks::spawn_blocking(move || local.pack(entries, output));
         let chunks =
             ReaderStream::with_capacity(reader, CHUNK_BYTES).map(Result::unwrap_or_default);
         files.write_archive(&self.root, chunks).await?;

@@ -1,4 +1,4 @@
-//! The part of BuildKit's gRPC API that buildx needs to build a Dockerfile. See decision 0187.
+//! The part of BuildKit's gRPC API that buildx needs to build a Dockerfile. See decision 0156.
 
 mod files;
 mod messages;

@@ -72,7 +72,7 @@ impl Archive {
         let chunks = body.into_data_stream().map_err(io::Error::other);
         let source = SyncIoBridge::new(StreamReader::new(chunks));
         let (sender, entries) = mpsc::channel(QUEUED_MAX);
-        let reader = tokio::task::spawn_blocking(move || read_body(source, sender));
+        let reader = boss_base::tasks::spawn_blocking(move || read_body(source, sender));
         let archive = Self::collect(upload, entries, is_document).await?;
         reader.await.map_err(Error::internal)?.map_err(|error| {
             let problem = error.to_string().escape_debug().to_string();

@@ -1,5 +1,5 @@
 //! Starts sandboxes ahead for a caller who keeps creating equal ones. See
-//! docs/decisions/0176-automatic-warm-sandboxes.md.
+//! docs/decisions/0176-pools-and-warm-sandboxes.md.
 
 mod demand;
 

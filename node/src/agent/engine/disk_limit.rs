@@ -47,7 +47,7 @@ impl DiskWatch {
                         store.description().dir(&id).map_or(0, |dir| commands::disk_usage(&dir));
                     Some(store.disk_usage(&id)? + commands)
                 };
-                tokio::task::spawn_blocking(measure).await
+                boss_base::tasks::spawn_blocking(measure).await
             };
             let bytes = measurement.ok().flatten()?;
             if bytes > bytes_max {

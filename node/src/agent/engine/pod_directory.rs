@@ -38,7 +38,8 @@ pub(super) async fn remove(providers: &Providers, pod: &Uid) -> Result<(), Error
         return Ok(());
     };
     let remove = move || RootDevice::remove_all(&dir).and_then(|()| fs::remove_dir_all(&dir));
-    let removed = tokio::task::spawn_blocking(remove).await.map_err(io::Error::other).flatten();
+    let removed =
+        boss_base::tasks::spawn_blocking(remove).await.map_err(io::Error::other).flatten();
     removed.map_err(|error| {
         Error::sandbox(Reason::RemoveFailed, format!("cannot remove the pod's directory: {error}"))
     })

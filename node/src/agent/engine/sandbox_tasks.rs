@@ -19,6 +19,7 @@ use boss_sandbox::{
     SandboxId,
     files::{Exit, ExitKind},
 };
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -543,6 +544,10 @@ impl SandboxTasks {
         name: &'static str,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.spawn_boxed(name, Box::pin(work));
+    }
+
+    fn spawn_boxed(&self, name: &'static str, work: BoxFuture<'static, ()>) {
         let token = self.settings.tasks.token();
         self.settings.tasks.spawn(name, OnExit::Log, async move {
             token.run_until_cancelled_owned(work).await;

@@ -47,5 +47,5 @@ pub(crate) async fn measure(sandboxes: Vec<Sandbox>) -> (u64, u64) {
         let disk = sandboxes.iter().find_map(|sandbox| rustix::fs::statvfs(sandbox.dir()?).ok());
         (sizes.sum::<u64>(), disk.map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize)))
     };
-    tokio::task::spawn_blocking(measure).await.unwrap_or_default()
+    boss_base::tasks::spawn_blocking(measure).await.unwrap_or_default()
 }

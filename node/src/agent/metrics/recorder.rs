@@ -90,7 +90,9 @@ impl UsageRecorder {
     /// Reads the current network counters.
     pub(crate) async fn interfaces(&self) -> Interfaces {
         let networks = self.lock().networks.clone();
-        tokio::task::spawn_blocking(move || Interfaces::read(networks)).await.unwrap_or_default()
+        boss_base::tasks::spawn_blocking(move || Interfaces::read(networks))
+            .await
+            .unwrap_or_default()
     }
 
     pub(super) fn set_networks(&self, networks: Networks) {

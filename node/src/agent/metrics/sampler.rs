@@ -59,7 +59,7 @@ impl Sampler {
             let interfaces = self.index.usage.interfaces().await;
             let sampler = self.clone();
             let sample = move || sampler.sample_host(pods, &interfaces, tick);
-            if let Err(error) = tokio::task::spawn_blocking(sample).await {
+            if let Err(error) = boss_base::tasks::spawn_blocking(sample).await {
                 tracing::warn!(%error, "usage sampling failed");
             }
             metrics::histogram!(SAMPLING_SECONDS)

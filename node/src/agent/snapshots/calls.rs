@@ -143,7 +143,7 @@ async fn capture(
     let image = record.image.ok_or_else(no_image)?;
     let measured = sandbox.clone();
     let bytes =
-        tokio::task::spawn_blocking(move || measured.runtime.disk_usage(&measured.id)).await;
+        boss_base::tasks::spawn_blocking(move || measured.runtime.disk_usage(&measured.id)).await;
     let mut capture = images.begin_capture(bytes.ok().flatten().unwrap_or(0), bytes_max).await?;
     let cancellation = capture.cancellation();
     let cancelling = async {

@@ -177,7 +177,7 @@ impl UsageStream {
             let sandbox = sandbox.clone();
             move || recorder.read_located(&sandbox)
         };
-        let mut usage = match tokio::task::spawn_blocking(read).await.ok()? {
+        let mut usage = match boss_base::tasks::spawn_blocking(read).await.ok()? {
             Some(usage) => usage,
             None => {
                 tokio::time::timeout(GUEST_TIMEOUT, sandbox.guest().usage()).await.ok()?.ok()?

@@ -30,7 +30,7 @@ impl Images {
             loop {
                 if store.layers().lazy.dir.exists() {
                     let store = store.clone();
-                    let _ = tokio::task::spawn_blocking(move || step(&store)).await;
+                    let _ = boss_base::tasks::spawn_blocking(move || step(&store)).await;
                 }
                 step = Self::sweep_lazy_layers;
                 tokio::time::sleep(SWEEP_INTERVAL).await;
@@ -151,7 +151,7 @@ impl Images {
     }
 
     async fn shrink_content(self, bytes_max: u64, keep: Retention) {
-        let _ = tokio::task::spawn_blocking(move || self.evict_content(bytes_max, keep)).await;
+        let _ = boss_base::tasks::spawn_blocking(move || self.evict_content(bytes_max, keep)).await;
     }
 
     /// The most content that is fetched ahead or pinned, which leaves room for reads.

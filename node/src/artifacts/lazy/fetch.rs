@@ -121,7 +121,8 @@ impl Images {
     ) -> Result<(), Error> {
         let (store, shared) = (self.clone(), Arc::clone(device));
         let find = move || store.lazy().cache.missing(&shared, &chunks, &IMAGE_KEY);
-        let missing = tokio::task::spawn_blocking(find).await.map_err(|_| Error::ShuttingDown)?;
+        let missing =
+            boss_base::tasks::spawn_blocking(find).await.map_err(|_| Error::ShuttingDown)?;
         if missing.is_empty() {
             return Ok(());
         }
@@ -149,7 +150,7 @@ impl Images {
             let (store, device, fetched) = (self.clone(), Arc::clone(device), Arc::clone(&fetched));
             let write = move || store.lazy().cache.store(&device, &fetched.0, &fetched.1);
             let written =
-                tokio::task::spawn_blocking(write).await.map_err(|_| Error::ShuttingDown)?;
+                boss_base::tasks::spawn_blocking(write).await.map_err(|_| Error::ShuttingDown)?;
             match written.map_err(Error::io("write", self.lazy().cache.dir())) {
                 Err(Error::DiskFull(_)) if retries > 0 => retries -= 1,
                 result => return result,
@@ -175,7 +176,7 @@ impl Images {
             layer.read_unpacked(&root, chunk).filter(|data| IMAGE_KEY.chunk_id(data) == chunk.hash)
         };
         let read_all = move || chunks.iter().map(read).collect::<Option<Vec<_>>>();
-        tokio::task::spawn_blocking(read_all).await.ok()?
+        boss_base::tasks::spawn_blocking(read_all).await.ok()?
     }
 
     /// Returns the images through which to fetch a layer. Access is granted by image, not by hash.

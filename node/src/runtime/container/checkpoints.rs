@@ -89,7 +89,7 @@ pub(super) async fn store(checkpoint: Checkpoint, capture: &mut Capture) -> Resu
         builder.into_inner()?.into_inner()?;
         checkpoint.discard()
     };
-    tokio::task::spawn_blocking(pack).await.map_err(save_failed)?.map_err(save_failed)
+    boss_base::tasks::spawn_blocking(pack).await.map_err(save_failed)?.map_err(save_failed)
 }
 
 /// Returns what the sandbox in `dir` restores: its pod's checkpoint, or else that of its image.
@@ -107,7 +107,7 @@ pub(super) async fn plan_restore(
         _ if own.is_usable() => (own, false),
         Some(snapshot) => {
             let copy = Checkpoint::at(dir.join(checkpoint::TEMPORARY));
-            let unpacked = tokio::task::spawn_blocking(move || unpack(&snapshot, copy)).await;
+            let unpacked = boss_base::tasks::spawn_blocking(move || unpack(&snapshot, copy)).await;
             let unpacked = unpacked.map_err(io::Error::other).flatten().map_err(|error| {
                 let message = format!("cannot read the memory of the snapshot: {error}");
                 Error::sandbox(Reason::RestoreFailed, message)

@@ -28,12 +28,12 @@ pub(super) async fn save(criu: &Path, containers: Vec<FrozenContainer>) -> Resul
     let planned = {
         let criu = criu.to_owned();
         let pod = pod.clone();
-        tokio::task::spawn_blocking(move || plan_requests(&criu, &pod, containers))
+        boss_base::tasks::spawn_blocking(move || plan_requests(&criu, &pod, containers))
     };
     let requests = planned.await.map_err(save_failed)??;
     let saved = save_each(&pod, requests).await;
     if saved.is_err() {
-        let _ = tokio::task::spawn_blocking(move || pod.discard()).await;
+        let _ = boss_base::tasks::spawn_blocking(move || pod.discard()).await;
     }
     saved
 }

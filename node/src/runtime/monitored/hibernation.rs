@@ -227,7 +227,7 @@ async fn write_back_continuously(checkpoint: Checkpoint) -> Infallible {
     loop {
         tokio::time::sleep(WRITEBACK_INTERVAL).await;
         let dir = checkpoint.dir().to_owned();
-        let _ = tokio::task::spawn_blocking(move || fsync::start_tree_writeback(&dir)).await;
+        let _ = boss_base::tasks::spawn_blocking(move || fsync::start_tree_writeback(&dir)).await;
     }
 }
 
@@ -270,6 +270,6 @@ pub(super) fn sync_checkpoint(
 pub(super) fn remove_restored(dir: &Path) {
     let restored = dir.join(checkpoint::TEMPORARY);
     if restored.exists() {
-        drop(tokio::task::spawn_blocking(move || fs::remove_dir_all(restored)));
+        drop(boss_base::tasks::spawn_blocking(move || fs::remove_dir_all(restored)));
     }
 }

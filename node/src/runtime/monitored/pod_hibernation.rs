@@ -114,7 +114,7 @@ impl Monitored {
         if let Err(error) = claimed {
             return vec![Err(error); sandboxes.len()];
         }
-        let _ = tokio::task::spawn_blocking(move || pod.discard()).await;
+        let _ = boss_base::tasks::spawn_blocking(move || pod.discard()).await;
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }

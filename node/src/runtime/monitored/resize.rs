@@ -27,7 +27,7 @@ impl Monitored {
                 let _ = cgroup::resize(&plan.cgroups, &to, &from);
             })
         };
-        tokio::task::spawn_blocking(resize)
+        boss_base::tasks::spawn_blocking(resize)
             .await
             .map_err(|error| failed(error.into()))?
             .map_err(failed)

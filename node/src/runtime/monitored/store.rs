@@ -54,7 +54,7 @@ impl SandboxStore for Monitored {
             let may_be_saved = has_exited && self.is_marked_suspended(id);
             let external = self.provider.external_files(&dir);
             // Syncing the file system may take a long time.
-            let marked = tokio::task::spawn_blocking(move || {
+            let marked = boss_base::tasks::spawn_blocking(move || {
                 let mark = || retained_files::mark(&dir, external.as_deref(), has_exited);
                 if may_be_saved { hibernation::sync_checkpoint(&dir, mark) } else { mark() }
             })

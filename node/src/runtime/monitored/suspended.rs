@@ -190,7 +190,7 @@ impl Monitored {
             let freezer = freezer.clone();
             let groups = groups.to_vec();
             let shared_guard = guard.cloned();
-            let pass = tokio::task::spawn_blocking(move || {
+            let pass = boss_base::tasks::spawn_blocking(move || {
                 let _guard = shared_guard;
                 freezer.freeze(&groups)
             });

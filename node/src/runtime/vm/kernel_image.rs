@@ -36,7 +36,7 @@ pub(super) async fn prepare(
         }
     };
     let dir = dir.to_owned();
-    let copied = tokio::task::spawn_blocking(move || copy_files(&sources, &dir, args)).await;
+    let copied = boss_base::tasks::spawn_blocking(move || copy_files(&sources, &dir, args)).await;
     copied.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
         Error::sandbox(
             Reason::CreateFailed,

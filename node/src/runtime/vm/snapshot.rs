@@ -79,7 +79,7 @@ pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(),
 /// Returns the records of the sandbox's commands, oldest first.
 pub(super) async fn command_records(dir: &Path) -> io::Result<Vec<Record>> {
     let Some(store) = Store::open(dir) else { return Ok(Vec::new()) };
-    let read = tokio::task::spawn_blocking(move || store.records(&Query::Commands));
+    let read = boss_base::tasks::spawn_blocking(move || store.records(&Query::Commands));
     let mut records = read.await.map_err(io::Error::other)??;
     records.sort_by_key(|record| record.started_at_us);
     Ok(records)

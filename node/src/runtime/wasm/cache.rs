@@ -219,7 +219,7 @@ fn evict(dir: &Path, bytes_max: u64) -> io::Result<()> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    let joined = tokio::task::spawn_blocking(work).await;
+    let joined = boss_base::tasks::spawn_blocking(work).await;
     joined.map_err(io::Error::other).and_then(|result| result).map_err(create_failed)
 }
 

@@ -1,5 +1,5 @@
 //! The quota rules for warm sandboxes. One must fit beside all other pods, but other pods need not
-//! fit beside it. See docs/decisions/0203-work-for-each-sandbox.md.
+//! fit beside it. See docs/decisions/0176-pools-and-warm-sandboxes.md.
 
 use boss_proto::{key::Key, kind::Kind, queue, v1::Object, warm};
 

@@ -34,7 +34,7 @@ impl SnapshotReceiver {
             Ok(Self { file, temporary, bytes: 0, checksum: crc32fast::Hasher::new() })
         };
         match blocking {
-            Blocking::Threads => tokio::task::spawn_blocking(create).await?,
+            Blocking::Threads => boss_base::tasks::spawn_blocking(create).await?,
             Blocking::Inline => create(),
         }
     }
@@ -240,11 +240,11 @@ mod tests {
     /// once the disk operations that it started have finished.
     async fn start_and_cancel<T>(call: impl Future<Output = T>) {
         let (busy, free) = mpsc::channel::<()>();
-        let disk = tokio::task::spawn_blocking(move || free.recv().is_err());
+        let disk = boss_base::tasks::spawn_blocking(move || free.recv().is_err());
         assert!(call.now_or_never().is_none(), "the call should wait for the disk");
         drop(busy);
         assert!(disk.await.unwrap());
-        tokio::task::spawn_blocking(|| ()).await.unwrap();
+        boss_base::tasks::spawn_blocking(|| ()).await.unwrap();
     }
 
     #[test]

@@ -7,8 +7,8 @@ use boss_proto::{
     kind::Kind,
     limits::TXN_OPERATIONS_MAX,
     v1::{Object, ObjectKey, TxnOperation, TxnRequest, txn_operation::Operation},
+    wire::Wire,
 };
-use prost::Message;
 use serde::Deserialize;
 
 use crate::{admission::DEFAULT_NAMESPACE, audit::object_name};
@@ -36,7 +36,7 @@ pub(super) fn object(object: Option<&Object>) -> String {
 
 /// Names an encoded object, which otherwise only the leader decodes.
 pub(super) fn encoded(bytes: Option<&[u8]>) -> String {
-    object(bytes.and_then(|bytes| Object::decode(bytes).ok()).as_ref())
+    object(bytes.and_then(|bytes| Object::from_slice(bytes).ok()).as_ref())
 }
 
 fn from_kind(kind: Kind, namespace: &str, name: &str) -> String {

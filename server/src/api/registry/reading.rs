@@ -12,6 +12,7 @@ use boss_proto::{
         Bookmark, Consistency as WireConsistency, GetRequest, ListRequest, Object, ObjectMeta,
         WatchRequest, object::Body,
     },
+    wire::Wire,
 };
 use boss_raft::state::View;
 use futures_util::{Stream, StreamExt};
@@ -57,7 +58,7 @@ pub(super) async fn get(
     let query = GetQuery { key, consistency, at: request.at_revision.map(Revision), subresource };
     let (record, revision) = reads.get(identity, query).await?;
     let object = match subresource {
-        "scale" => scale_only(&reads.view(), (*record.object).clone()).encode_to_vec().into(),
+        "scale" => scale_only(&reads.view(), (*record.object).clone()).to_vec().into(),
         _ => reads.encode_for_reader(&record)?,
     };
     Ok(GetResponse { object, revision: revision.0 })

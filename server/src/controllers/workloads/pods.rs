@@ -8,10 +8,10 @@ use boss_proto::{
     intent::PodPhase,
     limits::NAME_LEN_MAX,
     v1::{ObjectMeta, OwnerReference, Pod, PodTemplateSpec},
+    wire::Wire,
 };
 pub(super) use boss_raft::state::summary::{is_ready, ready_since_ms};
 use boss_raft::state::{Digest, Record};
-use prost::Message;
 
 /// The minimum ready time of a pod without a readiness probe. Most broken programs exit sooner.
 const UNPROBED_MIN_READY_SECONDS: u32 = 2;
@@ -131,7 +131,7 @@ pub(super) fn ordinal_of(owner: &str, name: &str) -> Option<u32> {
 /// objects that an earlier one created.
 pub(super) fn template_hash(template: &PodTemplateSpec) -> String {
     const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
-    let digest = Digest::of(&[b"template", &template.encode_to_vec()]).to_bytes();
+    let digest = Digest::of(&[b"template", &template.to_vec()]).to_bytes();
     let digest = digest[..HASH_LEN].iter();
     digest.map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect()
 }

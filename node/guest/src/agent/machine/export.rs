@@ -43,7 +43,7 @@ pub(in crate::agent) async fn export_layer() {
             .or_else(|error| fs::write(volume.join(EXPORT_ERROR), error.to_string()))
     };
     // The node notices a missing archive.
-    let _ = tokio::task::spawn_blocking(export).await;
+    let _ = boss_base::tasks::spawn_blocking(export).await;
 }
 
 fn write_archive(volume: &Path) -> io::Result<()> {

@@ -103,5 +103,5 @@ pub(super) fn not_found(id: &str) -> Error {
 pub(super) async fn read<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    boss_base::tasks::spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -17,5 +17,5 @@ pub(super) async fn read(monitor: &Monitor) -> Result<Usage, Error> {
         let plan: Plan = files::read(&dir, files::PLAN)?.ok_or(Error::NotRunning)?;
         UsageReader::new(&plan, main).read(None).ok_or(Error::NotRunning)
     };
-    tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+    boss_base::tasks::spawn_blocking(read).await.map_err(io::Error::other)?
 }

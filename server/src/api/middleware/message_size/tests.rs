@@ -1,12 +1,13 @@
 //! Tests of headers and messages at and just above their limits.
 
 use boss_proto::{
-    encoded::Codec,
+    encoded,
+    grpc::Server,
     v1::{TxnOperation, TxnRequest, TxnResponse},
 };
 use http::{HeaderName, HeaderValue, Request};
 use prost::Message;
-use tonic::{Status, server::Grpc};
+use tonic::Status;
 use tower::service_fn;
 
 use super::*;
@@ -33,8 +34,8 @@ async fn respond(operations: usize) -> Response<Body> {
     let method = service_fn(async |_: tonic::Request<TxnRequest>| {
         Ok::<_, Status>(tonic::Response::new(TxnResponse::default()))
     });
-    let codec = Codec::<TxnResponse, TxnRequest>::default();
-    Grpc::new(codec).unary(method, Request::new(axum::body::Body::from(framed))).await
+    let codec = encoded::codec::<TxnRequest>();
+    Server::new(codec).unary(method, Request::new(axum::body::Body::from(framed))).await
 }
 
 #[tokio::test]
