@@ -92,7 +92,7 @@ impl PeerService {
 type SnapshotParts = Pin<Box<dyn Stream<Item = Result<v1::SnapshotPart, Status>> + Send>>;
 type AppendResponseStream = Pin<Box<dyn Stream<Item = Result<v1::AppendResponse, Status>> + Send>>;
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl peer_server::Peer for PeerService {
     type AppendStream = AppendResponseStream;
 

@@ -102,7 +102,7 @@ impl AccountingService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Accounting for AccountingService {
     async fn get_usage(
         &self,

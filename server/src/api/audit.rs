@@ -115,7 +115,7 @@ impl AuditService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl audit_server::Audit for AuditService {
     type ReadStream = BoxStream<'static, Result<ReadAuditResponse, Status>>;
 

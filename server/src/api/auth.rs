@@ -193,7 +193,7 @@ fn attributes(query: &CanIRequest) -> Result<Attributes<'_>, Error> {
     Ok(Attributes { verb, resource, subresource, namespace, name, path: "" })
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Auth for AuthService {
     async fn who_am_i(
         &self,

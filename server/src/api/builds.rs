@@ -47,7 +47,7 @@ impl BuildsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Builds for BuildsService {
     type FollowStream = BoxStream<'static, Result<v1::BuildProgress, Status>>;
 

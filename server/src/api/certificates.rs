@@ -53,7 +53,7 @@ impl CertificatesService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl NodeJoin for CertificatesService {
     async fn join(
         &self,
@@ -65,7 +65,7 @@ impl NodeJoin for CertificatesService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Certificates for CertificatesService {
     async fn renew(
         &self,

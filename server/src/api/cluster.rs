@@ -286,7 +286,7 @@ type SavedParts = std::pin::Pin<
     Box<dyn futures_util::Stream<Item = Result<SaveSnapshotResponse, Status>> + Send>,
 >;
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Cluster for ClusterService {
     type SaveSnapshotStream = SavedParts;
 

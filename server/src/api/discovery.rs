@@ -25,7 +25,7 @@ pub(crate) struct DiscoveryService {
     pub(crate) webhooks: Webhooks,
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Discovery for DiscoveryService {
     async fn list_custom_resources(
         &self,

@@ -86,7 +86,7 @@ fn check_sender(claimed: u64, caller: ServerId) -> Result<(), Error> {
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Forward for ForwardService {
     type HeartbeatsStream = ResponseStream<HeartbeatConfirmation>;
     type OpenStreamStream = ResponseStream<StreamFrame>;

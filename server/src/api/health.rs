@@ -50,7 +50,7 @@ fn check_name(name: &str) -> Result<(), Error> {
     Err(Error::NotFound(format!("service {name:?} not found")))
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Health for HealthService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 

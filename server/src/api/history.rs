@@ -326,7 +326,7 @@ fn authorize_exec(
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl History for HistoryService {
     async fn list(
         &self,

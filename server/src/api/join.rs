@@ -31,7 +31,7 @@ impl JoinService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl ServerJoin for JoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         Ok(Response::new(self.do_join(request.get_ref()).await?))

@@ -65,7 +65,7 @@ impl LifecycleService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl LifecycleEvents for LifecycleService {
     async fn list(
         &self,

@@ -98,7 +98,7 @@ fn millis(us: u64) -> f64 {
     f64::from(u32::try_from(us).unwrap_or(u32::MAX)) / 1_000.0
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Placement for PlacementService {
     async fn list_queue(
         &self,
@@ -117,7 +117,7 @@ impl Placement for PlacementService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl SandboxClasses for PlacementService {
     async fn list(
         &self,

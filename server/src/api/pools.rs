@@ -60,7 +60,7 @@ impl PoolsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Pools for PoolsService {
     async fn claim(
         &self,

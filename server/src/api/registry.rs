@@ -101,7 +101,7 @@ impl RegistryService {
 
 type WriteStream = Pin<Box<dyn Stream<Item = Result<WriteStreamResponse, Status>> + Send>>;
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Registry for RegistryService {
     type WatchStream = WatchStream;
     type WriteStreamStream = WriteStream;

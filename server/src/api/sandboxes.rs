@@ -92,7 +92,7 @@ impl SandboxesService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Sandboxes for SandboxesService {
     async fn fork(
         &self,

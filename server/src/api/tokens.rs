@@ -445,7 +445,7 @@ pub(super) fn seconds(seconds: u64) -> Timestamp {
     Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanos: 0 }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Tokens for TokensService {
     async fn create(
         &self,

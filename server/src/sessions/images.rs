@@ -107,7 +107,7 @@ impl ImagesService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Images for ImagesService {
     type PullStream = BoxStream<'static, Result<PullImageResponse, Status>>;
 

@@ -88,7 +88,7 @@ impl PodsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Pods for PodsService {
     type LogsStream = ResponseStream<LogRecord>;
     type ExecStream = ResponseStream<ExecResponse>;

@@ -77,7 +77,7 @@ impl ProfilesService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Profiles for ProfilesService {
     type CollectStream = Chunks;
 

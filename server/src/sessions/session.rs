@@ -39,7 +39,7 @@ impl NodeSessionsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl NodeSessions for NodeSessionsService {
     type SessionStream = BoxStream<'static, Result<ToNode, Status>>;
     type AnswerStream = BoxStream<'static, Result<StreamFrame, Status>>;

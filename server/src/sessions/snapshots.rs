@@ -127,7 +127,7 @@ impl PodSnapshotsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl PodSnapshots for PodSnapshotsService {
     type ReadLayerStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
 

@@ -129,7 +129,7 @@ impl RequestContext {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Volumes for VolumesService {
     async fn list(
         &self,

@@ -79,7 +79,7 @@ pub(super) fn audit_description(name: String, response: &CreateTokenResponse) ->
     format!("token {} for {name:?}", response.token_id)
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Login for LoginService {
     async fn exchange(
         &self,

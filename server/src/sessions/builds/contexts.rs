@@ -105,7 +105,7 @@ impl BuildContextsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl BuildContexts for BuildContextsService {
     async fn find_missing(
         &self,

@@ -36,7 +36,7 @@ const COMMAND_ACCESS: PodRequirement =
 /// The longest delay before streamed input is offered again to a command that had no room for it.
 const INPUT_DELAY_MAX: Duration = Duration::from_millis(100);
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Commands for PodsService {
     type StartStream = ResponseStream<CommandResponse>;
     type FollowStream = ResponseStream<CommandResponse>;

@@ -30,7 +30,7 @@ const MODE_MAX: u32 = 0o7777;
 /// The space that ext4 has for the extended attributes of a file.
 const ATTRIBUTE_BYTES_MAX: usize = 4_096;
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Files for PodsService {
     type OperateStream = ResponseStream<FileResponse>;
 

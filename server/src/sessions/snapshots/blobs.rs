@@ -69,7 +69,7 @@ impl BlobsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl Blobs for BlobsService {
     type ReadStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
 

@@ -75,7 +75,7 @@ impl BlobsService {
     }
 }
 
-#[tonic::async_trait]
+#[boss_service::grpc_service]
 impl StorageBlobs for BlobsService {
     type ReadStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
     type ReadRangesStream = Self::ReadStream;
