@@ -18,6 +18,19 @@ pub fn find(program: &'static str) -> Result<PathBuf, NotBuilt> {
     found.ok_or(NotBuilt { program, dirs })
 }
 
+/// The path of `boss-wasm`: beside `boss-node`, as in the packages, or else where `make test` builds
+/// it. Without it, reports the test as skipped and returns `None`.
+#[must_use]
+pub fn find_wasm() -> Option<PathBuf> {
+    let beside_node = find("boss-node").ok().map(|node| node.with_file_name("boss-wasm"));
+    let program =
+        beside_node.filter(|path| path.is_file()).or_else(|| locate_tool("wasm/debug/boss-wasm"));
+    if program.is_none() {
+        boss_base::skip::missing("boss-wasm, which `make test` builds");
+    }
+    program
+}
+
 /// The path of a binary with deliberate bugs. `make bugs` puts them next to the profile
 /// directories.
 pub fn find_with_bugs(program: &'static str) -> Result<PathBuf, NotBuilt> {

@@ -165,7 +165,7 @@ pub async fn move_under_faults(cluster: &mut Cluster) -> Vec<CheckResult> {
     sandbox.wait_ready(WAIT_TIMEOUT).await.expect("the sandbox did not become ready");
 
     let (running, stopped) = mpsc::channel::<()>();
-    let scanner = tokio::task::spawn_blocking(move || {
+    let scanner = boss_base::tasks::spawn_blocking(move || {
         let mut copies_max = 0;
         while stopped.recv_timeout(SCAN_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             copies_max = copies_max.max(running_copies(&pod));

@@ -1,5 +1,5 @@
-//! Tests `bossctl cluster up`, `cluster down` and `doctor` without systemd. `make test-dist` covers
-//! them with systemd.
+//! Tests `bossctl cluster up`, `cluster down` and `doctor` without systemd. The release check's
+//! stage `packages` covers them with systemd.
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, process::Command, time::Duration};
 

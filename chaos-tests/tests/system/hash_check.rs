@@ -41,9 +41,11 @@ async fn a_diverged_server_is_detected_repaired_and_reported() {
     cluster.assert_states_are_equal().await;
     cluster.stop_server(diverged).await;
     let data_dir = cluster.layout().server_directory(cluster.addresses(diverged)).join("data");
-    tokio::task::spawn_blocking(move || flip::label_namespace(&data_dir, "a", ServerId(diverged)))
-        .await
-        .expect("the state is modified");
+    boss_base::tasks::spawn_blocking(move || {
+        flip::label_namespace(&data_dir, "a", ServerId(diverged))
+    })
+    .await
+    .expect("the state is modified");
     cluster.start_server(diverged);
     cluster.wait_for_server(diverged).await;
     assert_eq!(
@@ -98,9 +100,11 @@ async fn divergence_without_a_majority_raises_an_alarm_and_the_cluster_keeps_ser
     for id in [1, 2] {
         cluster.stop_server(id).await;
         let data_dir = cluster.layout().server_directory(cluster.addresses(id)).join("data");
-        tokio::task::spawn_blocking(move || flip::label_namespace(&data_dir, "a", ServerId(id)))
-            .await
-            .expect("the state is modified");
+        boss_base::tasks::spawn_blocking(move || {
+            flip::label_namespace(&data_dir, "a", ServerId(id))
+        })
+        .await
+        .expect("the state is modified");
         cluster.start_server(id);
         cluster.wait_for_server(id).await;
     }

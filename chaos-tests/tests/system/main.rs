@@ -48,6 +48,7 @@ mod simulated_nodes;
 mod sprint;
 mod stateful_sets;
 mod storage;
+mod stored_release;
 mod upgrade;
 mod usage;
 mod warm_sandboxes;

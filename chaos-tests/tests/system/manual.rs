@@ -101,7 +101,9 @@ async fn run_steps(
     for step in steps {
         let location = format!("docs/{name}.md:{}: {}# {}", step.line, step.machine, step.command);
         let started = tokio::time::Instant::now();
-        let (exit, printed) = machines.run(step).await;
+        // A retry loop ends sooner if it polls more often than a person would.
+        let command = step.command.replace("; do sleep 5; done", "; do sleep 1; done");
+        let (exit, printed) = machines.run(&page::Step { command, ..step.clone() }).await;
         let elapsed = started.elapsed().as_secs_f32();
         // A closed stderr is no reason to fail the test.
         let _ = writeln!(std::io::stderr(), "{location}\n{printed}({elapsed:.1} s)");
@@ -162,12 +164,12 @@ pages! {
         & "workloads/custom-resources",
     sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",
     pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",
+    the_registry_is_saved_every_hour_and_restored: "operate/backup-and-restore",
+    certificates_are_renewed_revoked_and_replaced: "operate/certificates",
     ; long:
     all_machines_are_created_from_prepared_files: "operate/cluster-init",
     users_get_access_and_permissions: "operate/access-control",
     the_audit_log_is_searched_and_verified: "operate/audit-log",
-    the_registry_is_saved_every_hour_and_restored: "operate/backup-and-restore",
-    certificates_are_renewed_revoked_and_replaced: "operate/certificates",
     machines_are_added_replaced_and_removed: "operate/servers-and-nodes",
     a_cluster_is_upgraded_machine_by_machine: "operations",
     images_are_built: "workloads/builds",

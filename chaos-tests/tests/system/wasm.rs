@@ -20,10 +20,7 @@ fn module(name: &str) -> String {
 }
 
 fn on_cluster(test: impl AsyncFnOnce(&Cluster, &Bossctl) + Send + 'static) {
-    let program = binaries::find("boss-node").unwrap().with_file_name("../wasm/debug/boss-wasm");
-    if !program.exists() {
-        return boss_base::skip::missing("boss-wasm, which `make test` builds");
-    }
+    let Some(program) = binaries::find_wasm() else { return };
     if !requirements::are_met(&[]) {
         return;
     }

@@ -75,7 +75,7 @@ impl Node {
             id: id.to_owned(),
             node: id.to_owned(),
             run_dir: dir.join("run"),
-            binary: sandboxes::BOSS_NODE.into(),
+            binary: sandboxes::boss_node(),
             sandboxes: dir.join("sandboxes"),
             options,
             tasks: tasks.clone(),

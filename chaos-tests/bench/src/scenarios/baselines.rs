@@ -193,7 +193,7 @@ async fn time_to_first_output(mut command: Command) -> Result<Duration, String> 
     let process = Process::spawn(&mut command).map_err(|error| error.to_string())?;
     // The command holds the write end, which would keep the pipe open.
     drop(command);
-    let first_read = tokio::task::spawn_blocking(move || reader.read(&mut [0; 1]));
+    let first_read = boss_base::tasks::spawn_blocking(move || reader.read(&mut [0; 1]));
     let count = first_read.await.map_err(|error| error.to_string())?;
     let elapsed = start.elapsed();
     process.wait(COMMAND_TIMEOUT).await.map_err(|error| error.to_string())?;

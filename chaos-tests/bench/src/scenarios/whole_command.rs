@@ -95,7 +95,8 @@ pub(super) async fn time_to_exit(mut command: Command) -> io::Result<Duration> {
     let start = Instant::now();
     let process = Process::spawn(&mut command)?;
     // `Process::wait` polls, which is too coarse here.
-    let exited = tokio::task::spawn_blocking(move || (process.wait_blocking(), start.elapsed()));
+    let exited =
+        boss_base::tasks::spawn_blocking(move || (process.wait_blocking(), start.elapsed()));
     match exited.await.map_err(io::Error::other)? {
         (Exit::Code(0), elapsed) => Ok(elapsed),
         (exit, _) => {

@@ -1,9 +1,12 @@
 //! Runs the README's examples on a development cluster that has no route to any other host. Local
 //! archives replace the images that the examples would pull.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use boss_chaos_tests::{binaries, kubernetes_clients::Clients, process::Exit};
+use boss_chaos_tests::{
+    binaries, bossctl_run::Bossctl, criu, kubernetes_clients::Clients, process::Exit, requirements,
+    run_dir::RunDir,
+};
 
 use super::{
     machines::Machines,
@@ -78,8 +81,26 @@ async fn run_examples(machines: &Machines, wasm: &Path) -> Result<(), String> {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_opening_example_works_with_a_container() {
+    if !requirements::are_met(&[]) {
+        return;
+    }
+    let Some(criu) = criu::program() else { return };
+    let run = RunDir::create().expect("the run directory can be created");
+    let script =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/manual/opening-example.sh");
+    let readme = super::docs_dir().join(format!("{README}.md"));
+    let programs = binaries::find("bossctl").expect("the binary is built").with_file_name("");
+    let mut args = ["--net", "--mount", "bash"].map(PathBuf::from).to_vec();
+    args.extend([script, readme, criu, programs]);
+    let unshare = Bossctl::with_config(run.path(), &run.path().join("config"))
+        .with_program("/usr/bin/unshare".into(), Vec::new());
+    unshare.succeed(&args).await;
+}
+
 mod long {
-    use boss_chaos_tests::{net, run_dir::RunDir, vms};
+    use boss_chaos_tests::{net, vms};
 
     use super::*;
 
@@ -88,11 +109,7 @@ mod long {
         if !vms::can_run() || !Clients::are_installed() {
             return;
         }
-        let node = binaries::find("boss-node").expect("the binary is built");
-        let wasm = node.with_file_name("../wasm/debug/boss-wasm");
-        if !wasm.exists() {
-            return boss_base::skip::missing("boss-wasm, which `make test` builds");
-        }
+        let Some(wasm) = binaries::find_wasm() else { return };
         let mut run = RunDir::create().expect("a directory can be created");
         let outcome = net::in_new_namespaces(async || {
             let machines = Machines::create(&run).await.expect("root can create machines");

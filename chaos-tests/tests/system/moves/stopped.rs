@@ -2,23 +2,28 @@
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
-    cluster::{Spec, WAIT_TIMEOUT},
-    moves::counter,
+    cluster::{Cluster, Spec, WAIT_TIMEOUT},
+    moves::{configure_criu, counter},
     requirements,
     snapshots::shell,
     wait,
 };
 use boss_proto::v1;
+use bossctl::dev::shell_image;
 
 use super::{node_of, wait_until_no_snapshot_is_left, with_claim};
-use crate::{containers, hibernation::start};
+use crate::hibernation::start;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_pod_moves_with_its_files_and_stays_stopped() {
     if !requirements::is_root() {
         return;
     }
-    let cluster = containers::cluster(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
+    let cluster = Cluster::prepare(Spec { servers: 1, nodes: 2, ..Spec::default() });
+    // A packaged node would otherwise find its bundled CRIU.
+    configure_criu(&cluster, &cluster.dir().join("missing-criu"));
+    shell_image::preload(cluster.layout()).unwrap();
+    let cluster = cluster.bring_up().await;
     let bossctl = Bossctl::of(&cluster);
     let mut pod = with_claim(&cluster, counter("box")).await;
     pod.spec.as_mut().unwrap().containers[0].command[2].insert_str(0, "echo logged; ");

@@ -24,7 +24,7 @@ fn run_helper(
     path: &str,
     input: &[u8],
 ) -> Result<Vec<u8>, String> {
-    let mut child = Command::new(sandboxes::BOSS_NODE)
+    let mut child = Command::new(sandboxes::boss_node())
         .args(copy::arguments(
             &runtime.dir(id),
             operation,

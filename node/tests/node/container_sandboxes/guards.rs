@@ -42,13 +42,13 @@ async fn the_launcher_binary_cannot_be_written_from_a_container() {
     let script = script("program", "touch /proc/1/exe 2>&1");
     let dir = tempfile::tempdir().unwrap();
     let runtime = provider(dir.path()).await;
-    let before = fs::metadata(sandboxes::BOSS_NODE).unwrap().modified().unwrap();
+    let before = fs::metadata(sandboxes::boss_node()).unwrap().modified().unwrap();
     let (exit_kind, output) =
         run_to_end(&runtime, &with_container(script, |container| container.security = security))
             .await;
     assert_ne!(exit_kind, ExitKind::Code(0));
     assert!(output.contains("Read-only file system"), "{output}");
-    assert_eq!(fs::metadata(sandboxes::BOSS_NODE).unwrap().modified().unwrap(), before);
+    assert_eq!(fs::metadata(sandboxes::boss_node()).unwrap().modified().unwrap(), before);
 }
 
 /// CVE-2025-31133, 2025-52565 and 2025-52881: symlinks in the image redirected mounts.

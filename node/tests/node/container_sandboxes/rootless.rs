@@ -68,6 +68,8 @@ fn test_as_normal_user(owner: &str, tests: &str) {
         .arg(program)
         .arg(dir.path())
         .args([owner, tests])
+        // Only the target directory is made accessible to that user.
+        .env_remove("BOSS_CHAOS_BINARIES")
         .output()
         .unwrap();
     let stdout = String::from_utf8_lossy(&test_output.stdout);

@@ -163,16 +163,16 @@ async fn a_process_without_its_environment_does_not_survive_its_monitor() {
 async fn the_binary_can_be_replaced_by_a_rename_while_sandboxes_run() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("boss-node");
-    fs::copy(sandboxes::BOSS_NODE, &program).unwrap();
+    fs::copy(sandboxes::boss_node(), &program).unwrap();
     let spec = spec("replaced", "sleep", &["1010"]);
     let first = provider_from_binary(&program, dir.path());
     let running = run(&first, &spec).await;
     drop(first);
-    let busy = fs::copy(sandboxes::BOSS_NODE, &program).unwrap_err();
+    let busy = fs::copy(sandboxes::boss_node(), &program).unwrap_err();
     assert_eq!(busy.kind(), std::io::ErrorKind::ExecutableFileBusy);
     // Replace the binary as the operations manual describes.
     let new = dir.path().join("boss-node.new");
-    fs::copy(sandboxes::BOSS_NODE, &new).unwrap();
+    fs::copy(sandboxes::boss_node(), &new).unwrap();
     fs::rename(&new, &program).unwrap();
 
     let second = provider_from_binary(&program, dir.path());

@@ -23,7 +23,7 @@ pub(crate) struct Harness<R = Monitored> {
 }
 
 pub(crate) fn options() -> Options {
-    Options::new(super::sandboxes::BOSS_NODE.into())
+    Options::new(super::sandboxes::boss_node())
 }
 
 /// Opens the registered provider called `name`.

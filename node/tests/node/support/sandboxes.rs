@@ -1,6 +1,10 @@
 //! Settings and specs shared by the tests of all providers.
 
-use std::{fs::File, path::Path, sync::Arc};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use boss_base::clock::SystemClock;
 use boss_node::runtime::monitored::{EndedLogs, Settings};
@@ -11,15 +15,23 @@ use boss_sandbox::{
     launcher::{self, Launcher},
 };
 
-pub(crate) const BOSS_NODE: &str = env!("CARGO_BIN_EXE_boss-node");
 /// The memory limit of all sandboxes of a test.
 pub(crate) const PODS_MEMORY_MAX: u64 = 8 << 30;
+
+/// Returns the `boss-node` under test: the one in `BOSS_CHAOS_BINARIES`, or else this build's. The
+/// other programs are beside it.
+pub(crate) fn boss_node() -> PathBuf {
+    std::env::var_os("BOSS_CHAOS_BINARIES").map_or_else(
+        || env!("CARGO_BIN_EXE_boss-node").into(),
+        |dir| Path::new(&dir).join("boss-node"),
+    )
+}
 
 /// Returns the settings for a provider that keeps its sandboxes below `root`.
 pub(crate) fn settings(root: &Path) -> Settings {
     std::fs::create_dir_all(root).unwrap();
     let lock = File::create(root.join("lock")).unwrap();
-    let socket = launcher::start(Path::new(BOSS_NODE), lock.into()).unwrap();
+    let socket = launcher::start(&boss_node(), lock.into()).unwrap();
     Settings {
         root: root.join("sandboxes"),
         launcher: Arc::new(Launcher::attach(socket).unwrap()),

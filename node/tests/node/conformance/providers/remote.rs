@@ -13,7 +13,7 @@ use boss_node::config::Remote;
 use boss_proto::{object::Resource, references::REMOTE_SECRET, v1};
 
 use super::super::*;
-use crate::support::sandboxes::BOSS_NODE;
+use crate::support::sandboxes::boss_node;
 
 /// A dev cluster that is stopped on drop.
 struct DevCluster(PathBuf);
@@ -41,7 +41,7 @@ impl DevCluster {
     }
 
     fn bossctl(&self, args: &[&str]) -> bool {
-        let mut command = Command::new(Path::new(BOSS_NODE).with_file_name("bossctl"));
+        let mut command = Command::new(boss_node().with_file_name("bossctl"));
         command.args(args).current_dir(self.0.parent().unwrap());
         command.env("BOSS_DEV_DIR", &self.0).env("BOSS_DETECT_PROVIDERS", "false");
         command.env("BOSS_CONFIG", self.0.join("bossctl.toml"));

@@ -6,10 +6,15 @@ use boss_node::{config::Wasm, runtime::Runtime};
 use boss_sandbox::{Spec, Workload, container::Mount, files::ExitKind};
 
 use super::super::*;
-use crate::support::sandboxes::BOSS_NODE;
+use crate::support::sandboxes::boss_node;
 
 async fn fixture(test: &'static str) -> Option<Fixture> {
-    let program = Path::new(BOSS_NODE).ancestors().nth(2).unwrap().join("wasm/debug/boss-wasm");
+    // The packages have it beside `boss-node`, and `make test` builds it in its own directory.
+    let mut program = boss_node().with_file_name("boss-wasm");
+    if !program.exists() {
+        let target = Path::new(env!("CARGO_BIN_EXE_boss-node")).ancestors().nth(2).unwrap();
+        program = target.join("wasm/debug/boss-wasm");
+    }
     if !program.exists() {
         boss_base::skip::missing("boss-wasm, which `make test` builds");
         return None;
