@@ -69,11 +69,11 @@ help:
 build-deps:
 	@./.ci/deps build
 
-check-deps:
+check-deps: build-deps
 	@./.ci/deps check
 
 # Install what the tests need.
-deps:
+deps: check-deps
 	@./.ci/deps test
 	@./.ci/test-tools
 
@@ -135,10 +135,11 @@ test: export PROPTEST_RNG_SEED ?= 1
 
 test-programs: build-deps
 	$(CARGO) test --locked --no-run
-
-# Run all tests that must pass, including the whole-system tests.
-test: deps
 	$(CARGO) build $(WASM)
+
+# Run all tests that must pass, including the whole-system tests. The tools are downloaded during the build.
+test:
+	$(MAKE) --jobs deps test-programs
 	rm -f $(BOSS_SKIPPED)
 	$(CARGO) nextest run --locked
 	$(CARGO) test --locked --doc

@@ -16,7 +16,7 @@ ON_EMULATED_HOST = "chaos-tests/emulated-host/run"
 
 DEPS = Preparation("install-test-tools", "make deps")
 # It is reused because a new commit would relink the programs, and all stages must test the same files.
-PACKAGES = Preparation("build-packages", f"./.ci/deps test-packages; make dist FROM= DIST={DIST}", reusable=True)
+PACKAGES = Preparation("build-packages", f"./.ci/deps release-check; make dist FROM= DIST={DIST}", reusable=True)
 UNPACK = Preparation(
     "unpack-programs",
     f"cd {DIST}; sha256sum --check SHA256SUMS; rm -rf ../programs; mkdir ../programs; "
