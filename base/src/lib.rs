@@ -18,6 +18,7 @@ pub mod failpoints;
 pub mod files;
 pub mod firewall;
 pub mod fuzz;
+pub mod http_client;
 pub mod journal;
 pub mod jwt;
 pub mod metric_definitions;

@@ -1,18 +1,16 @@
 //! The HTTP client under `object_store`. It follows no redirects and uses no proxy.
 
-use std::{path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
-use boss_base::tls::Trust;
-use http_body_util::{BodyExt, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect},
-    rt::TokioExecutor,
+use boss_base::{
+    http_client::{Builder, Client},
+    tls::Trust,
 };
+use http_body_util::{BodyExt, Limited};
 use object_store::{
     ClientOptions,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
         HttpResponse, HttpResponseBody, HttpService,
     },
 };
@@ -25,20 +23,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A connection pool.
 #[derive(Debug, Clone)]
-pub(crate) struct Transport(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
+pub(crate) struct Transport(Client);
 
 impl Transport {
     /// Creates a client that trusts the CAs in this file, or else the system's.
     pub(crate) fn new(ca: Option<&Path>) -> Result<Self, String> {
         let trust = Trust::file_or_system(ca).map_err(|error| format!("bucket.ca: {error}"))?;
-        let mut tcp = connect::HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let builder = HttpsConnectorBuilder::new().with_tls_config(trust.client_config());
-        let connector = builder.https_or_http().enable_http1().wrap_connector(tcp);
-        let mut client = Client::builder(TokioExecutor::new());
-        Ok(Self(client.pool_idle_timeout(IDLE_TIMEOUT).build(connector)))
+        let (connect_timeout, idle_timeout) = (CONNECT_TIMEOUT, IDLE_TIMEOUT);
+        Ok(Self(Builder { connect_timeout, idle_timeout, ..Builder::new(trust) }.build()))
     }
 }
 
@@ -51,7 +43,7 @@ impl HttpConnector for Transport {
 #[tonic::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.0.request(request).await;
+        let response = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         Ok(response.map(|body| {
             let body = Limited::new(body, OBJECT_BYTES_MAX);

@@ -1,16 +1,11 @@
 //! The OTLP/HTTP client. It follows no redirects and uses no proxy.
 
-use std::{error::Error, io, iter, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use boss_base::{clock::SystemClock, retry::Retries};
+use boss_base::{clock::SystemClock, http_client::{self, Builder, Client}, retry::Retries};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header::CONTENT_TYPE};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use http_body_util::{BodyExt, Limited};
 
 use crate::Config;
 
@@ -21,21 +16,16 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// A client of one collector.
 pub(crate) struct Collector {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client,
     url: Uri,
     headers: HeaderMap,
 }
 
 impl Collector {
     pub(crate) fn new(config: &Config) -> Self {
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(config.ca.clone().client_config())
-            .https_or_http()
-            .enable_http1()
-            .build();
         let mut headers = config.headers.clone();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
-        let client = Client::builder(TokioExecutor::new()).build(connector);
+        let client = Builder::new(config.ca.clone()).build();
         Self { client, url: config.url.clone(), headers }
     }
 
@@ -61,19 +51,14 @@ impl Collector {
     }
 
     async fn post(&self, body: Bytes) -> io::Result<(StatusCode, HeaderMap)> {
-        let mut request = Request::new(Full::new(body));
+        let mut request = Request::new(http_client::body(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.url.clone();
         *request.headers_mut() = self.headers.clone();
-        let response = self.client.request(request).await.map_err(|error| root_cause(&error))?;
+        let response = self.client.send(request).await.map_err(io::Error::other)?;
         let (head, body) = response.into_parts();
         // The body is read only so that the connection can be reused.
         let _ = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         Ok((head.status, head.headers))
     }
-}
-
-fn root_cause(error: &(dyn Error + 'static)) -> io::Error {
-    let causes = iter::successors(Some(error), |&cause| cause.source());
-    io::Error::other(causes.last().unwrap_or(error).to_string())
 }

@@ -34,7 +34,7 @@ use boss_base::{
     tasks::Tasks,
 };
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 
@@ -350,7 +350,7 @@ fn request(
     query: &RegistryRequest,
     uri: &Uri,
     authorization: Option<&HeaderValue>,
-) -> Result<Request<Full<Bytes>>, TransportError> {
+) -> Result<Request<Bytes>, TransportError> {
     let mut request = Request::builder().method(&query.method).uri(uri).header(USER_AGENT, AGENT);
     if let Some(accept) = &query.accept {
         request = request.header(ACCEPT, accept);
@@ -364,7 +364,7 @@ fn request(
     if query.offset > 0 {
         request = request.header(RANGE, format!("bytes={}-", query.offset));
     }
-    Ok(request.body(Full::default())?)
+    Ok(request.body(Bytes::new())?)
 }
 
 /// Returns the normalized scheme, host and port of a URI.

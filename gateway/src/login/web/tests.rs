@@ -1,6 +1,6 @@
 //! Tests of which URLs are allowed and which servers are trusted.
 
-use std::io::Write;
+use std::{io::Write, sync::Arc};
 
 use boss_base::{
     pki::{CertificateAuthority, Subject},
@@ -23,7 +23,7 @@ fn plain_http_is_allowed_only_to_loopback() {
         "http://127.0.0.1:80/x",
         "http://[::1]:9/",
     ] {
-        assert!(Target::parse(good).is_ok(), "{good}");
+        assert!(check_url(good).is_ok(), "{good}");
     }
     for bad in [
         "http://id.example/",
@@ -33,20 +33,15 @@ fn plain_http_is_allowed_only_to_loopback() {
         "",
         "/x",
     ] {
-        assert!(matches!(Target::parse(bad), Err(Error::InvalidUrl { .. })), "{bad}");
+        assert!(matches!(check_url(bad), Err(Error::InvalidUrl { .. })), "{bad}");
     }
-    assert!(matches!(Target::parse("https://user@id.example"), Err(Error::InvalidUrl { .. })));
+    assert!(matches!(check_url("https://user@id.example"), Err(Error::InvalidUrl { .. })));
 }
 
 #[test]
-fn a_url_is_split_into_its_parts() {
-    let target = Target::parse("https://id.example/a?b=c").unwrap();
-    assert_eq!((&*target.host, target.port, &*target.path), ("id.example", 443, "/a?b=c"));
-    let target = Target::parse("http://[::1]:81").unwrap();
-    assert_eq!(
-        (&*target.host, &*target.authority, target.port, &*target.path),
-        ("::1", "[::1]:81", 81, "/")
-    );
+fn the_host_of_a_url_has_no_port_or_brackets() {
+    assert_eq!(check_url("https://id.example/a?b=c").unwrap(), "id.example");
+    assert_eq!(check_url("http://[::1]:81").unwrap(), "::1");
 }
 
 #[test]

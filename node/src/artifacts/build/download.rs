@@ -18,7 +18,8 @@ use http::{
     Request, Response, Uri,
     header::{AUTHORIZATION, HeaderName, LAST_MODIFIED, LOCATION, USER_AGENT},
 };
-use http_body_util::{BodyExt, Full};
+use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 use percent_encoding::percent_decode_str;
@@ -63,7 +64,7 @@ async fn get(client: &Http, mut url: Uri) -> Result<Response<Incoming>, Box<dyn 
             let login = STANDARD.encode(percent_decode_str(login).collect::<Vec<u8>>());
             request = request.header(AUTHORIZATION, format!("Basic {login}"));
         }
-        let response = client.send(request.body(Full::default())?).await;
+        let response = client.send(request.body(Bytes::new())?).await;
         let response = response.map_err(|error| format!("{host}: {error}"))?;
         let status = response.status();
         if status.is_success() {

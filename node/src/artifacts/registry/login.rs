@@ -6,7 +6,7 @@ use http::{
     HeaderValue, Request, StatusCode,
     header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT},
 };
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -104,7 +104,7 @@ impl Repository {
         realm: &str,
         fields: &[(&str, &str)],
         login: Option<&Login>,
-    ) -> Result<Request<Full<Bytes>>, Error> {
+    ) -> Result<Request<Bytes>, Error> {
         let request = Request::builder().header(USER_AGENT, AGENT);
         let built = match login {
             // An identity token is exchanged for a short-lived one.
@@ -119,7 +119,7 @@ impl Repository {
                     .method("POST")
                     .uri(realm)
                     .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-                    .body(Full::from(form))
+                    .body(Bytes::from(form))
             }
             login => {
                 let separator = if realm.contains('?') { '&' } else { '?' };
@@ -129,7 +129,7 @@ impl Repository {
                     let header = basic_auth_header(login).ok_or_else(|| self.bad_login())?;
                     request = request.header(AUTHORIZATION, header);
                 }
-                request.body(Full::default())
+                request.body(Bytes::new())
             }
         };
         built.map_err(|error| {

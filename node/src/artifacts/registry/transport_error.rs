@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use boss_base::http_client::{self, ErrorKind};
+
 #[derive(Debug, thiserror::Error)]
 pub(in crate::artifacts) enum TransportError {
     #[error("it did not respond within {} s", .0.as_secs())]
@@ -38,27 +40,14 @@ pub(in crate::artifacts) enum TransportError {
 }
 
 impl TransportError {
-    /// Classifies a connection error by its root cause; the outer errors only name the library
-    /// layers.
-    pub(super) fn from_connection_error(
-        mut cause: &dyn std::error::Error,
-        has_system_cas: bool,
-    ) -> Self {
-        while let Some(next) = cause.source() {
-            cause = next;
-        }
-        let text = cause.to_string();
-        // This is how a plain HTTP server's response to a TLS handshake shows up.
-        if text.contains("InvalidContentType") {
-            Self::NoTls(text)
-        } else if text.contains("UnknownIssuer") && !has_system_cas {
-            Self::NoSystemCas
-        } else if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
-            Self::Untrusted(text)
-        } else if text.ends_with("Expired") {
-            Self::Connection("its certificate has expired: renew it".to_owned())
-        } else {
-            Self::Connection(text)
+    /// Adds the next step to the error of a request.
+    pub(super) fn from_connection_error(error: http_client::Error, has_system_cas: bool) -> Self {
+        match error.kind {
+            ErrorKind::NoTls => Self::NoTls(error.message),
+            ErrorKind::UnknownIssuer if !has_system_cas => Self::NoSystemCas,
+            ErrorKind::UnknownIssuer => Self::Untrusted(error.message),
+            ErrorKind::Expired => Self::Connection("its certificate has expired: renew it".to_owned()),
+            ErrorKind::Connection | ErrorKind::RemoteHttp | ErrorKind::Tls => Self::Connection(error.message),
         }
     }
 }

@@ -9,11 +9,12 @@ use http::{
     Method, Request, StatusCode, Uri,
     header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT},
 };
+use boss_base::http_client::{self, Body};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
 use super::{
-    AGENT, RegistryRequest, Reply, Repository, blob, http::Body, origin, refusal, resolve,
+    AGENT, RegistryRequest, Reply, Repository, blob, origin, refusal, resolve,
 };
 use crate::artifacts::{Digest, Error, digest};
 
@@ -46,7 +47,7 @@ impl Upload {
 
     fn body(&self) -> Body {
         let (file, bytes) = match &self.source {
-            Source::Memory(bytes) => return super::http::box_body(bytes.clone().into()),
+            Source::Memory(bytes) => return http_client::body(bytes.clone().into()),
             Source::File(file) => (Arc::clone(file), self.bytes),
         };
         // The file was just written, so chunks come from the page cache and do not block.

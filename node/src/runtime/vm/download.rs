@@ -8,26 +8,21 @@ use std::{
     io::{self, Write},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use boss_base::{
     clock::{Clock, SystemClock},
     files::create_private_directory,
+    http_client::{self, Builder, Client},
     tls::{Trust, system_ca_bundle},
 };
 use boss_proto::intent::Reason;
 use boss_sandbox::container::Artifact;
 use bytes::Bytes;
 use http::{Request, Response, Uri, header};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper_rustls::HttpsConnector;
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
 use nix::sched::{CloneFlags, setns, unshare};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use serde::{Deserialize, Serialize};
@@ -48,8 +43,6 @@ const UNUSED_SECONDS_MAX: i64 = 3_600;
 /// The room that the agent keeps free ahead of a download, whose size it does not know.
 const ROOM_BYTES: u64 = 128 << 20;
 const ROOM_INTERVAL: Duration = Duration::from_millis(250);
-
-type Http = Client<HttpsConnector<HttpConnector>, Empty<Bytes>>;
 
 /// The downloaded disk images of a node.
 pub(super) struct Downloads {
@@ -160,7 +153,7 @@ impl Job {
     /// Downloads the image. The process must be single-threaded, and stays in the pod's network
     /// namespace.
     pub(super) async fn perform(self) -> io::Result<()> {
-        let http = self.client()?;
+        let http = Builder::new(Trust::file_or_system(self.authorities.as_deref())?).build();
         let mut file = File::create(&self.file)?;
         self.enter_network()?;
         let mut body = get(&http, self.url.parse::<Uri>().map_err(root_cause)?).await?.into_body();
@@ -190,13 +183,6 @@ impl Job {
         file.sync_all()
     }
 
-    fn client(&self) -> io::Result<Http> {
-        let tls = Trust::file_or_system(self.authorities.as_deref())?.client_config();
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        Ok(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, Arc::new(tls)))))
-    }
-
     fn enter_network(&self) -> io::Result<()> {
         setns(File::open(&self.network)?, CloneFlags::CLONE_NEWNET)?;
         unshare(CloneFlags::CLONE_NEWNS)?;
@@ -210,11 +196,11 @@ impl Job {
 }
 
 /// Sends a GET request and follows redirects until a response is successful.
-async fn get(http: &Http, mut url: Uri) -> io::Result<Response<Incoming>> {
+async fn get(http: &Client, mut url: Uri) -> io::Result<Response<Incoming>> {
     for _ in 0..=REDIRECTS_MAX {
         let request = Request::get(url.clone()).header(header::USER_AGENT, "boss-node");
-        let request = request.body(Empty::new()).map_err(root_cause)?;
-        let response = with_idle_timeout(http.request(request)).await?.map_err(root_cause)?;
+        let request = request.body(http_client::body(Bytes::new())).map_err(root_cause)?;
+        let response = with_idle_timeout(http.send(request)).await?.map_err(root_cause)?;
         let status = response.status();
         let location = response.headers().get(header::LOCATION).filter(|_| status.is_redirection());
         let next = match location.and_then(|value| value.to_str().ok()) {
@@ -235,9 +221,5 @@ async fn with_idle_timeout<T>(step: impl Future<Output = T>) -> io::Result<T> {
 
 /// Converts an error to its root cause, which is the most informative.
 fn root_cause<E: StdError + 'static>(error: E) -> io::Error {
-    let mut cause: &(dyn StdError + 'static) = &error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    io::Error::other(cause.to_string())
+    io::Error::other(http_client::Error::of(&error))
 }
