@@ -370,6 +370,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         // The servers implement this.
         recovery: _,
         hibernation: _,
+        move_request: _,
         // Implied by the artifact type, which providers declare separately.
         virtual_machine: _,
         // These select the provider in other ways.

@@ -10,11 +10,10 @@ use crate::{
     features::Feature,
     intent::{PodPhase, RunState, SandboxState, words},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
-    v1::{Container, Pod, PodHibernationStatus, PodMove, PodSpec, Resources},
+    v1::{Container, Pod, PodHibernationStatus, PodMove, PodMoveRequest, PodSpec, Resources},
 };
 
-/// The annotation that requests a move, as `ID` or `ID/NODE`. The leader removes it when it starts
-/// the move.
+/// The annotation that holds `spec.moveRequest` below apply version 18, as `ID` or `ID/NODE`.
 pub const MOVE_REQUEST: &str = "boss.dev/move";
 
 words! {
@@ -314,6 +313,24 @@ pub fn is_mounted_after_wake(spec: &PodSpec, volume: &str) -> bool {
 fn running_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     let is_sidecar = |container: &&Container| !container.restart_policy.is_empty();
     spec.containers.iter().chain(spec.init_containers.iter().filter(is_sidecar))
+}
+
+/// Returns the request for a move that has not started yet.
+#[must_use]
+pub fn move_request(pod: &Pod) -> Option<PodMoveRequest> {
+    pod.spec.as_ref()?.move_request.clone().or_else(|| {
+        let text = annotation(pod, MOVE_REQUEST)?;
+        let (id, node_name) = text.split_once('/').unwrap_or((text, ""));
+        Some(PodMoveRequest { id: id.to_owned(), node_name: node_name.to_owned() })
+    })
+}
+
+/// Removes the request for a move, in both of its forms, and returns it.
+pub fn take_move_request(pod: &mut Pod) -> Option<PodMoveRequest> {
+    let request = move_request(pod)?;
+    pod.spec.as_mut()?.move_request = None;
+    pod.metadata.as_mut()?.annotations.remove(MOVE_REQUEST);
+    Some(request)
 }
 
 /// Returns the pod's current or last move.

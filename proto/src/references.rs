@@ -170,6 +170,7 @@ pub(crate) fn is_same_spec(before: &PodSpec, after: &PodSpec) -> bool {
         expiry: None,
         idle: None,
         recovery: None,
+        move_request: None,
         ..spec.clone()
     };
     comparable(before) == comparable(after)

@@ -61,6 +61,7 @@ pub(crate) enum Derivation {
 /// Returns the pod to create. It must pass admission like any new pod.
 pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     let mut pod = Pod { status: None, ..source.clone() };
+    hibernation::take_move_request(&mut pod);
     let metadata = pod.metadata.get_or_insert_default();
     metadata.uid.clear();
     metadata.generate_name.clear();
@@ -77,7 +78,6 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
         PREVIOUS_NODE,
         boss_proto::recovery::AWAITS_RECOVERY,
         hibernation::legacy::FAILURE,
-        hibernation::MOVE_REQUEST,
         hibernation::legacy::TRANSITION,
     ]) {
         metadata.annotations.remove(key);
@@ -89,7 +89,11 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     spec.ephemeral_containers.clear();
     // The value of its priority class may have changed.
     spec.priority = None;
-    let recovery = spec.recovery.take().map(|recovery| v1::Recovery { reset: false, ..recovery });
+    let recovery = spec.recovery.take().map(|recovery| v1::Recovery {
+        reset: false,
+        storage_snapshot: String::new(),
+        ..recovery
+    });
     spec.recovery = recovery.filter(|recovery| *recovery != v1::Recovery::default());
     if derivation == Derivation::Successor {
         if snapshots::is_restoring(source) && !node.is_empty() {

@@ -10,8 +10,8 @@ use http_body_util::{BodyExt, Limited};
 use object_store::{
     ClientOptions,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
-        HttpResponse, HttpResponseBody, HttpService,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+        HttpResponseBody, HttpService,
     },
 };
 
@@ -43,7 +43,8 @@ impl HttpConnector for Transport {
 #[tonic::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
+        let response =
+            self.0.send(request.map(|body| body.map_err(io::Error::other).boxed_unsync())).await;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         Ok(response.map(|body| {
             let body = Limited::new(body, OBJECT_BYTES_MAX);

@@ -2,7 +2,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use boss_base::{clock::SystemClock, http_client::{self, Builder, Client}, retry::Retries};
+use boss_base::{
+    clock::SystemClock,
+    http_client::{self, Builder, Client},
+    retry::Retries,
+};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, Limited};

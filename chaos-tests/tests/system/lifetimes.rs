@@ -172,7 +172,8 @@ async fn pods_on_a_lost_node_follow_their_recovery_policy_and_leased_pods_expire
     let client = cluster.client(1);
     let bossctl = Bossctl::of(&cluster);
     bossctl.succeed(&["cordon", cluster.node_name(1)]).await;
-    let recovery = v1::Recovery { policy: "Recreate".into(), after_seconds: Some(1), reset: false };
+    let recovery =
+        v1::Recovery { policy: "Recreate".into(), after_seconds: Some(1), ..Default::default() };
     let recreated = create_ready_sandbox(
         &client,
         sleeping_pod("moving", |spec| spec.recovery = Some(recovery)),

@@ -147,7 +147,7 @@ pub(super) fn apply(args: &args::Lifetime, spec: &mut v1::PodSpec) {
     spec.recovery = args.recreate_after.map(|seconds| v1::Recovery {
         policy: RecoveryPolicy::Recreate.to_string(),
         after_seconds: Some(seconds),
-        reset: false,
+        ..Default::default()
     });
 }
 

@@ -89,7 +89,11 @@ impl HttpClient {
             path: ca_file.map(Path::to_owned).unwrap_or_default(),
             problem: error.to_string(),
         })?;
-        let builder = Builder { idle_timeout: Duration::ZERO, allows_remote_http: false, ..Builder::new(trust) };
+        let builder = Builder {
+            idle_timeout: Duration::ZERO,
+            allows_remote_http: false,
+            ..Builder::new(trust)
+        };
         Ok(Self { client: builder.build() })
     }
 
@@ -117,7 +121,8 @@ impl HttpClient {
     ) -> Result<HttpResponse, Error> {
         let host = check_url(url)?;
         let unreachable = |problem: String| Error::Unreachable { host: host.clone(), problem };
-        let mut request = Request::builder().method(method).uri(url).header(ACCEPT, "application/json");
+        let mut request =
+            Request::builder().method(method).uri(url).header(ACCEPT, "application/json");
         if form.is_some() {
             request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
@@ -126,10 +131,13 @@ impl HttpClient {
         let exchange = async {
             let response = self.client.send(request).await.map_err(|error| match error.kind {
                 ErrorKind::Connection => unreachable(error.message),
-                ErrorKind::RemoteHttp => Error::InvalidUrl { url: url.to_owned(), problem: INSECURE },
-                ErrorKind::NoTls | ErrorKind::UnknownIssuer | ErrorKind::Expired | ErrorKind::Tls => {
-                    Error::Untrusted { host: host.clone(), problem: error.message }
+                ErrorKind::RemoteHttp => {
+                    Error::InvalidUrl { url: url.to_owned(), problem: INSECURE }
                 }
+                ErrorKind::NoTls
+                | ErrorKind::UnknownIssuer
+                | ErrorKind::Expired
+                | ErrorKind::Tls => Error::Untrusted { host: host.clone(), problem: error.message },
             })?;
             let status = response.status().as_u16();
             let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;

@@ -181,7 +181,7 @@ fn pod(value: &Value, pools: &[Value]) -> Result<Value, String> {
     pod_metadata.annotations.extend(metadata.annotations);
     let after_seconds = spec.recovery_timeout_seconds;
     pod.spec.get_or_insert_default().recovery =
-        Some(v1::Recovery { policy: policy.to_owned(), after_seconds, reset: false });
+        Some(v1::Recovery { policy: policy.to_owned(), after_seconds, ..Default::default() });
     let mut object = v1::Object::from(pod);
     object.fill_type_meta();
     let mut value = manifest::to_value(&object);

@@ -234,6 +234,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.expiry", Class::Harmless),
     ("spec.idle", Class::Harmless),
     ("spec.hibernation", Class::Harmless),
+    ("spec.moveRequest", Class::Harmless),
     ("spec.recovery", Class::Harmless),
     ("spec.hostname", Class::Harmless),
     ("spec.subdomain", Class::Harmless),

@@ -336,7 +336,7 @@ fn uses_hibernation(pod: &Pod) -> bool {
         || idle.is_some_and(|idle| idle.hibernate_after_seconds > 0)
         || hibernation::active_move(pod).is_some()
         || hibernation::restored_from(pod).is_some()
-        || hibernation::annotation(pod, hibernation::MOVE_REQUEST).is_some()
+        || hibernation::move_request(pod).is_some()
 }
 
 fn needs_only_resources(pod: &Pod, spec: &PodSpec) -> bool {

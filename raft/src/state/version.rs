@@ -124,6 +124,10 @@ pub(super) const LIFECYCLE_WEBHOOKS: ApplyVersion = ApplyVersion(17);
 /// quotas.
 pub(super) const WARM_SANDBOXES: ApplyVersion = ApplyVersion(17);
 
+/// Since this version requests for a move or a rollback are fields of a pod. Older servers would
+/// drop them.
+const REQUEST_FIELDS: ApplyVersion = ApplyVersion(18);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -132,7 +136,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = LIFECYCLE_WEBHOOKS;
+    pub const NEWEST: Self = REQUEST_FIELDS;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -161,6 +165,8 @@ impl ApplyVersion {
     pub const WITH_QUEUES: Self = QUEUES;
     /// The first version with life cycle webhooks.
     pub const WITH_LIFECYCLE_WEBHOOKS: Self = LIFECYCLE_WEBHOOKS;
+    /// The first version with `spec.moveRequest` and `spec.recovery.storageSnapshot`.
+    pub const WITH_REQUEST_FIELDS: Self = REQUEST_FIELDS;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

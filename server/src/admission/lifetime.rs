@@ -24,6 +24,7 @@ impl AdmissionContext<'_> {
     pub(super) fn fill_lifetime(&self, stored: Option<&Pod>, pod: &mut Pod, report: &mut Report) {
         check_reset(stored, pod, report);
         let Some(spec) = &mut pod.spec else { return };
+        carry_over_rollback(stored.and_then(|stored| stored.spec.as_ref()), spec, report);
         if let Some(before) = stored.and_then(|stored| stored.spec.as_ref()) {
             carry_over_expiry(before, spec, self.inputs.now_ms, report);
         }
@@ -95,6 +96,21 @@ fn carry_over_expiry(stored_spec: &PodSpec, spec: &mut PodSpec, now_ms: u64, rep
     }
 }
 
+/// Keeps the snapshot of a pending rollback exactly as long as its reset. Older clients drop the
+/// field, and must not turn the rollback into a reset.
+fn carry_over_rollback(stored: Option<&PodSpec>, spec: &mut PodSpec, report: &mut Report) {
+    let Some(recovery) = &mut spec.recovery else { return };
+    let stored = stored.and_then(|stored| stored.recovery.as_ref());
+    let pending = stored.map_or("", |stored| &stored.storage_snapshot);
+    let snapshot = &mut recovery.storage_snapshot;
+    if snapshot.is_empty() || snapshot == pending {
+        *snapshot = if recovery.reset { pending.to_owned() } else { String::new() };
+    } else if !recovery.reset {
+        let hint = "also set spec.recovery.reset, or use bossctl snapshot restore";
+        report.add("spec.recovery.storageSnapshot", "has no effect without a reset", hint);
+    }
+}
+
 /// Rejects the reset of an expired pod without `expiry.afterSeconds`, because the replacement pod
 /// would expire as soon as it is created.
 fn check_expired_reset(before: &PodSpec, spec: &PodSpec, now_ms: u64, report: &mut Report) {
@@ -122,7 +138,7 @@ fn check_reset(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
     }
 }
 
-/// Validates `expiry`, `idle`, `hibernation` and `recovery` in a pod or a template.
+/// Validates `expiry`, `idle`, `hibernation`, `moveRequest` and `recovery` in a pod or a template.
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     if let Some(expiry) = &spec.expiry {
         check_expiry("spec.expiry", expiry, report);
@@ -135,6 +151,14 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     }
     if let Some(policy) = &spec.hibernation {
         report.check_value::<Location>("spec.hibernation.location", &policy.location);
+    }
+    if let Some(request) =
+        spec.move_request.as_ref().filter(|request| !request.node_name.is_empty())
+    {
+        report.check(
+            "spec.moveRequest.nodeName",
+            boss_proto::labels::check_dns_name(&request.node_name),
+        );
     }
     if let Some(recovery) = &spec.recovery {
         report.check_value::<RecoveryPolicy>("spec.recovery.policy", &recovery.policy);
@@ -197,6 +221,28 @@ mod tests {
             lifetime::arm(&mut new, NOW_MS);
             let admitted = expires_at_ms(&new).filter(|_| report.is_empty());
             assert_eq!(admitted, expected, "{:?} {:?}", before.expiry, new.expiry);
+        }
+    }
+
+    #[test]
+    fn the_snapshot_of_a_rollback_is_kept_exactly_as_long_as_its_reset() {
+        let spec = |(reset, name): (bool, &str)| {
+            let storage_snapshot = name.to_owned();
+            let recovery =
+                boss_proto::v1::Recovery { reset, storage_snapshot, ..Default::default() };
+            PodSpec { recovery: Some(recovery), ..PodSpec::default() }
+        };
+        for (stored, written, expected) in [
+            ((false, ""), (true, "a"), Some((true, "a"))),
+            ((false, ""), (true, ""), Some((true, ""))),
+            ((true, "a"), (true, ""), Some((true, "a"))),
+            ((true, "a"), (true, "b"), Some((true, "b"))),
+            ((true, "a"), (false, "a"), Some((false, ""))),
+            ((false, ""), (false, "a"), None),
+        ] {
+            let (mut admitted, mut report) = (spec(written), Report::default());
+            carry_over_rollback(Some(&spec(stored)), &mut admitted, &mut report);
+            assert_eq!(report.is_empty().then_some(admitted), expected.map(spec), "{written:?}");
         }
     }
 

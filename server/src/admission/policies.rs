@@ -324,6 +324,7 @@ fn is_spec_unchanged(old: Option<&Object>, pod: &Pod) -> bool {
         expiry: old.expiry.clone(),
         idle: old.idle.clone(),
         hibernation: old.hibernation.clone(),
+        move_request: old.move_request.clone(),
         queue: if queues_start { new.queue.clone() } else { old.queue.clone() },
         ..new.clone()
     }

@@ -213,6 +213,11 @@ impl SandboxCall<'_> {
         Err(Error::invalid(field, "needs apply version 13", "upgrade every server"))
     }
 
+    /// Whether all servers read a request for a move or a rollback from the pod's spec.
+    fn has_request_fields(&self) -> bool {
+        self.view().apply_version() >= boss_raft::ApplyVersion::WITH_REQUEST_FIELDS
+    }
+
     fn not_found(&self) -> Error {
         Refusal::NotFound { key: self.key.clone() }.into()
     }

@@ -303,12 +303,14 @@ fn requested_pod_state(operation: &Operation) -> &str {
     let Some(Action::Update(update)) = &operation.action else { return "" };
     let Some(pod) = update.object.as_ref().and_then(Pod::from_object) else { return "" };
     let Some(spec) = &pod.spec else { return "" };
-    let has_annotation = |key| hibernation::annotation(pod, key).is_some();
-    match spec.recovery.as_ref().is_some_and(|recovery| recovery.reset) {
-        true if snapshots::is_restoring(pod) || has_annotation(ROLLBACK) => "Restored",
-        true => "Reset",
-        false if has_annotation(hibernation::MOVE_REQUEST) => "Moved",
-        false => &spec.run_state,
+    match spec.recovery.as_ref().filter(|recovery| recovery.reset) {
+        Some(recovery) => {
+            let is_rollback = !recovery.storage_snapshot.is_empty()
+                || hibernation::annotation(pod, ROLLBACK).is_some();
+            if is_rollback || snapshots::is_restoring(pod) { "Restored" } else { "Reset" }
+        }
+        None if hibernation::move_request(pod).is_some() => "Moved",
+        None => &spec.run_state,
     }
 }
 

@@ -83,6 +83,6 @@ pub(crate) fn needs_another_node(pod: &Pod) -> bool {
         && hibernation::has_state(pod, SandboxState::Hibernated)
         && hibernation::Location::of(pod) == hibernation::Location::Bucket
         && hibernation::active_move(pod).is_none()
-        && hibernation::annotation(pod, hibernation::MOVE_REQUEST).is_none()
+        && hibernation::move_request(pod).is_none()
         && hibernation::progress(pod).tried_nodes.len() <= FALLBACKS_MAX
 }

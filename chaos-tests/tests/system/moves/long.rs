@@ -136,8 +136,11 @@ async fn a_lost_pod_is_recreated_with_the_files_of_its_last_scheduled_snapshot()
     let mut pod = counter("agent");
     let spec = pod.spec.get_or_insert_default();
     spec.containers[0].command = ["sleep", "600"].map(str::to_owned).into();
-    spec.recovery =
-        Some(v1::Recovery { policy: "Recreate".to_owned(), after_seconds: Some(0), reset: false });
+    spec.recovery = Some(v1::Recovery {
+        policy: "Recreate".to_owned(),
+        after_seconds: Some(0),
+        ..Default::default()
+    });
     let agent = start(&cluster.client(1), pod).await;
     shell(&agent, "echo kept > /file").await.unwrap();
     // The cluster has no bucket, so the pod stays on its node.

@@ -137,7 +137,7 @@ impl Sandbox {
                     .unwrap_or(RECOVERY_SECONDS_DEFAULT)
                     .min(RECOVERY_SECONDS_MAX),
             ),
-            reset: false,
+            ..Default::default()
         }
     }
 

@@ -14,11 +14,11 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use boss_base::tasks::Tasks;
+use bytes::Bytes;
 use http::{
     Request, Response, Uri,
     header::{AUTHORIZATION, HeaderName, LAST_MODIFIED, LOCATION, USER_AGENT},
 };
-use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;

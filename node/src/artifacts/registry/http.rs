@@ -58,9 +58,8 @@ impl Http {
         timeout: Duration,
     ) -> Result<Response<Incoming>, TransportError> {
         match tokio::time::timeout(timeout, self.client.send(request)).await {
-            Ok(result) => result.map_err(|error| {
-                TransportError::from_connection_error(error, self.has_system_cas)
-            }),
+            Ok(result) => result
+                .map_err(|error| TransportError::from_connection_error(error, self.has_system_cas)),
             Err(_) => Err(TransportError::TimedOut(timeout)),
         }
     }

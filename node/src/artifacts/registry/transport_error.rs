@@ -46,8 +46,12 @@ impl TransportError {
             ErrorKind::NoTls => Self::NoTls(error.message),
             ErrorKind::UnknownIssuer if !has_system_cas => Self::NoSystemCas,
             ErrorKind::UnknownIssuer => Self::Untrusted(error.message),
-            ErrorKind::Expired => Self::Connection("its certificate has expired: renew it".to_owned()),
-            ErrorKind::Connection | ErrorKind::RemoteHttp | ErrorKind::Tls => Self::Connection(error.message),
+            ErrorKind::Expired => {
+                Self::Connection("its certificate has expired: renew it".to_owned())
+            }
+            ErrorKind::Connection | ErrorKind::RemoteHttp | ErrorKind::Tls => {
+                Self::Connection(error.message)
+            }
         }
     }
 }

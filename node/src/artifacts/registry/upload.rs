@@ -2,6 +2,7 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
+use boss_base::http_client::{self, Body};
 use boss_base::retry::{Retries, is_transient};
 use bytes::Bytes;
 use futures_util::stream;
@@ -9,13 +10,10 @@ use http::{
     Method, Request, StatusCode, Uri,
     header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT},
 };
-use boss_base::http_client::{self, Body};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
-use super::{
-    AGENT, RegistryRequest, Reply, Repository, blob, origin, refusal, resolve,
-};
+use super::{AGENT, RegistryRequest, Reply, Repository, blob, origin, refusal, resolve};
 use crate::artifacts::{Digest, Error, digest};
 
 const CHUNK_BYTES: u64 = 256 * 1024;

@@ -175,10 +175,11 @@ fn host_paths_require_a_privileged_namespace() {
 
 /// The messages that are classified as a whole. They hold only quantities, placement rules or plain
 /// values, or the profiles destructure them, so that a new field causes a compile error.
-const CLASSIFIED_AS_A_WHOLE: [&str; 28] = [
+const CLASSIFIED_AS_A_WHOLE: [&str; 29] = [
     "NetworkOwner",
     "SchedulingGate",
     "HibernationPolicy",
+    "PodMoveRequest",
     "ResourceList",
     "NodeAffinity",
     "TopologySpreadConstraint",

@@ -64,6 +64,7 @@ fn spec() -> Vec<Row> {
                 "imageKeys",
                 "isolation",
                 "keepFilesOnRestart",
+                "moveRequest",
                 "network",
                 "onPartition",
                 "recovery",

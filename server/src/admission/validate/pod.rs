@@ -252,6 +252,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         idle: stored.idle.clone(),
         recovery: stored.recovery.clone(),
         hibernation: stored.hibernation.clone(),
+        move_request: stored.move_request.clone(),
         queue: stored.queue.clone(),
         containers: crate::admission::snapshots::before_restore(stored, new),
         ..new.clone()

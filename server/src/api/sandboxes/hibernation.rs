@@ -116,21 +116,25 @@ impl SandboxCall<'_> {
             None => {
                 let pod = self.pod()?;
                 if hibernation::active_move(&pod).is_some()
-                    || hibernation::annotation(&pod, MOVE_REQUEST).is_some()
+                    || hibernation::move_request(&pod).is_some()
                 {
                     return Err(Error::Precondition(
                         "another move is in progress: wait for it".to_owned(),
                     ));
                 }
-                let patch = json!({ "metadata": { "annotations": { MOVE_REQUEST: format!("{id}/{}", request.node_name) } } });
+                let node = &request.node_name;
+                let patch = if self.has_request_fields() {
+                    json!({ "spec": { "moveRequest": { "id": id, "nodeName": node } } })
+                } else {
+                    json!({ "metadata": { "annotations": { MOVE_REQUEST: format!("{id}/{node}") } } })
+                };
                 self.patch_pod(&patch, &request.field_manager).await?;
             }
         }
         self.wait_for_pod("the move is still in progress", |pod| {
-            let request = hibernation::annotation(pod, MOVE_REQUEST);
             let Some(progress) = hibernation::last_move(pod).filter(|progress| progress.id == id)
             else {
-                if request.is_some_and(|request| request.starts_with(&id)) {
+                if hibernation::move_request(pod).is_some_and(|request| request.id == id) {
                     return Ok(false);
                 }
                 return Err(Error::Precondition(

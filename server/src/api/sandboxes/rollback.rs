@@ -43,10 +43,14 @@ impl SandboxCall<'_> {
                     .to_owned(),
             ));
         }
-        let patch = json!({
-            "metadata": { "annotations": { ROLLBACK: format!("{uid}/{name}") } },
-            "spec": { "recovery": { "reset": true } },
-        });
+        let patch = if self.has_request_fields() {
+            json!({ "spec": { "recovery": { "reset": true, "storageSnapshot": name } } })
+        } else {
+            json!({
+                "metadata": { "annotations": { ROLLBACK: format!("{uid}/{name}") } },
+                "spec": { "recovery": { "reset": true } },
+            })
+        };
         let patch = v1::PatchRequest {
             key: Some(self.key.to_proto()),
             request_id: Some(self.request_id.clone()),

@@ -193,7 +193,9 @@ fn the_updates_of_a_pod_are_told_apart() {
         ("", "runState: Hibernated", "Hibernated"),
         ("", "runState: Stopped", "Stopped"),
         ("boss.dev/move: id/", "runState: Running", "Moved"),
+        ("", "moveRequest: {id: id}", "Moved"),
         ("", "recovery: {reset: true}", "Reset"),
+        ("", "recovery: {reset: true, storageSnapshot: s}", "Restored"),
         ("boss.dev/rollback: uid/s", "recovery: {reset: true}", "Restored"),
     ] {
         let text = format!(

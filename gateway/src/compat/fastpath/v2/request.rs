@@ -56,7 +56,7 @@ impl CreateRequest {
         let spec = pod.spec.get_or_insert_default();
         spec.expiry = expiry(self.expires_at_unix_seconds, now_ms)?;
         spec.recovery =
-            Some(v1::Recovery { policy: policy.to_string(), after_seconds, reset: false });
+            Some(v1::Recovery { policy: policy.to_string(), after_seconds, ..Default::default() });
         Ok(pod)
     }
 }

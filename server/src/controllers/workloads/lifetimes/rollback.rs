@@ -9,13 +9,17 @@ use boss_raft::state::{Record, View};
 
 use crate::controllers::workloads::snapshots::lookup::{SANDBOX_ID, Snapshot};
 
-/// The annotation that makes a pending reset restore a StorageSnapshot, as `POD_UID/NAME`.
+/// The annotation that holds `spec.recovery.storageSnapshot` below apply version 18, as
+/// `POD_UID/NAME`.
 pub(crate) const ROLLBACK: &str = "boss.dev/rollback";
 
 /// Returns the name of the snapshot that the pod's pending reset restores.
 pub(crate) fn requested(record: &Record) -> Option<&str> {
     let pod = record.pod()?;
-    pod.spec.as_ref()?.recovery.as_ref().filter(|recovery| recovery.reset)?;
+    let recovery = pod.spec.as_ref()?.recovery.as_ref().filter(|recovery| recovery.reset)?;
+    if !recovery.storage_snapshot.is_empty() {
+        return Some(&recovery.storage_snapshot);
+    }
     let (uid, name) = hibernation::annotation(pod, ROLLBACK)?.split_once('/')?;
     (uid == record.metadata().uid).then_some(name)
 }

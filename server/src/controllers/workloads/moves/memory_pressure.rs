@@ -71,7 +71,12 @@ impl MemoryPressure {
         }
         let mut pod = pod.clone();
         let id = format!("{MOVE_ID_PREFIX}-{}", view.revision());
-        pod.metadata.as_mut()?.annotations.insert(MOVE_REQUEST.to_owned(), id);
+        if view.apply_version() >= boss_raft::ApplyVersion::WITH_REQUEST_FIELDS {
+            let request = boss_proto::v1::PodMoveRequest { id, node_name: String::new() };
+            pod.spec.as_mut()?.move_request = Some(request);
+        } else {
+            pod.metadata.as_mut()?.annotations.insert(MOVE_REQUEST.to_owned(), id);
+        }
         Some((pod, "moved"))
     }
 }
@@ -87,8 +92,8 @@ fn find_victim<'v>(
     let is_running = PodPhase::of(pod) == PodPhase::Running
         && matches!(hibernation::run_state(pod), Some(RunState::Running | RunState::Suspended))
         && !record.is_terminating();
-    let is_moving = hibernation::active_move(pod).is_some()
-        || hibernation::annotation(pod, MOVE_REQUEST).is_some();
+    let is_moving =
+        hibernation::active_move(pod).is_some() || hibernation::move_request(pod).is_some();
     let is_own = record.metadata().uid == victim.uid && record.bound_to().as_ref() == Some(node);
     let is_allowed = hibernation::is_allowed_under_pressure(pod) && is_supported(view, record);
     (is_own && is_running && !is_moving && is_allowed).then_some(record)

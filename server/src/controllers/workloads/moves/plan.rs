@@ -5,7 +5,7 @@
 
 use boss_base::bugs::{self, Bug};
 use boss_proto::{
-    hibernation::{self as state, MOVE_REQUEST, MovePhase},
+    hibernation::{self as state, MovePhase},
     ids::NodeName,
     inodes::{self, Cause},
     intent::{PodPhase, Reason, RunState, SandboxState},
@@ -128,14 +128,14 @@ pub(super) fn is_stopped(pod: &Pod) -> bool {
 
 /// Turns a request into a move.
 fn start(pod: &Pod) -> Option<MoveStep> {
-    let request = state::annotation(pod, MOVE_REQUEST)?;
-    let (id, target) = request.split_once('/').unwrap_or((request, ""));
+    // Most pods have none, and are not cloned.
+    state::move_request(pod)?;
     let mut pod = pod.clone();
-    pod.metadata.as_mut()?.annotations.remove(MOVE_REQUEST);
+    let request = state::take_move_request(&mut pod)?;
     let progress = PodMove {
-        id: id.chars().take(ID_BYTES_MAX).collect(),
+        id: request.id.chars().take(ID_BYTES_MAX).collect(),
         source_node: pod.spec.as_ref()?.node_name.clone(),
-        target_node: target.to_owned(),
+        target_node: request.node_name,
         ..PodMove::default()
     };
     Some(enter(pod, progress, MovePhase::Pending, None))

@@ -24,15 +24,33 @@ fn moving_pod() -> TestCluster {
 }
 
 fn pod_with_move(id: &str) -> TestCluster {
+    let request = boss_proto::v1::PodMoveRequest { id: id.to_owned(), node_name: String::new() };
+    pod_changed_by(|pod| pod.spec.as_mut().unwrap().move_request = Some(request.clone()))
+}
+
+#[test]
+fn the_annotation_of_earlier_releases_still_starts_a_move() {
+    let cluster = pod_changed_by(|pod| {
+        pod.metadata
+            .as_mut()
+            .unwrap()
+            .annotations
+            .insert(MOVE_REQUEST.to_owned(), "1/b".to_owned());
+    });
+    let (pod, twin) = (cluster.get::<Pod>("p"), moving_pod().get::<Pod>("p"));
+    assert!(hibernation::active_move(&pod).is_some());
+    assert_eq!(hibernation::last_move(&pod), hibernation::last_move(&twin));
+    assert_eq!([&pod, &twin].map(hibernation::move_request), [None, None]);
+}
+
+fn pod_changed_by(request_move: impl Fn(&mut Pod)) -> TestCluster {
     let node =
         |name| node(name, "").replace("healthy: true", "healthy: true, features: [hibernate]");
     let pod = "kind: Pod\nmetadata: {name: p}\nspec: {containers: [{command: [/bin/true]}]}";
     let mut cluster = TestCluster::with(&[&*node("a"), &*node("b"), pod].join("\n---\n"));
     cluster.bind("p", "a").unwrap();
     report(&mut cluster, "Running", "");
-    cluster.edit::<Pod>("p", |pod| {
-        pod.metadata.as_mut().unwrap().annotations.insert(MOVE_REQUEST.to_owned(), id.to_owned());
-    });
+    cluster.edit::<Pod>("p", request_move);
     settle(&mut cluster);
     cluster
 }
