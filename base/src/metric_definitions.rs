@@ -277,7 +277,10 @@ mod tests {
     use super::{node, raft, server, verify};
     use crate::telemetry::Definition;
 
-    const PAGE: &str = include_str!("../../docs/operate/metrics.md");
+    const PAGE: &str = concat!(
+        include_str!("../../docs/operate/metrics.md"),
+        include_str!("../../docs/reference/metrics.md")
+    );
 
     fn all() -> impl Iterator<Item = &'static Definition> {
         [raft::ALL, server::ALL, node::ALL, verify::ALL].into_iter().flatten()
@@ -315,14 +318,14 @@ mod tests {
             let row = format!("| `{name}` | {kind} | {labels} | {} |", metric.help);
             assert!(
                 PAGE.lines().any(|line| line == row),
-                "docs/operate/metrics.md needs this row:\n{row}"
+                "docs/reference/metrics.md needs this row:\n{row}"
             );
         }
         let rows = PAGE.lines().filter(|line| line.starts_with("| `boss_")).count();
         assert_eq!(
             rows,
             all().count(),
-            "docs/operate/metrics.md has a duplicate row, or a row for an unknown metric"
+            "docs/reference/metrics.md has a duplicate row, or a row for an unknown metric"
         );
     }
 

@@ -1,4 +1,4 @@
-//! Generates the table of classes and features in docs/sandboxes/classes.md from the providers'
+//! Generates the table of classes and features in docs/reference/providers.md from the providers'
 //! declarations.
 
 use boss_node::runtime::registry;
@@ -6,9 +6,6 @@ use boss_proto::{
     features::{Feature, NOT_YET},
     v1::Provider,
 };
-
-/// The table's first cell, which locates it in the page.
-pub(super) const TABLE_START: &str = "| provider |";
 
 pub(super) fn table() -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -27,8 +27,6 @@ use serde::Deserialize;
 
 /// Set it to write the pages instead of comparing them.
 const WRITE_VARIABLE: &str = "BOSS_WRITE_REFERENCE";
-/// The heading in metrics.md that ends the handwritten part.
-const METRICS_BEGIN: &str = "## Consensus and state\n";
 /// The header of the alert table, which is generated from the shipped alerting rules.
 const ALERTS_BEGIN: &str = "| alarm | rule | what to do |\n|---|---|---|\n";
 const GENERATED_NOTE: &str = "Generated from the code by `make reference`.";
@@ -39,20 +37,23 @@ fn the_reference_pages_are_up_to_date() {
     check("reference/configuration.md", &configuration());
     check("reference/objects.md", &objects());
     check("reference/kubernetes.md", &kubernetes_fields());
-    let page = fs::read_to_string(path("sandboxes/classes.md")).expect("the file is readable");
-    let (before, after) =
-        page.split_once(classes::TABLE_START).expect("the text contains the separator");
-    let (_, after) = after.split_once("\n\n").expect("the text contains the separator");
-    check("sandboxes/classes.md", &format!("{before}{}\n{after}", classes::table()));
-    let metrics = fs::read_to_string(path("operate/metrics.md")).expect("the file is readable");
-    let (handwritten, _) =
-        metrics.split_once(METRICS_BEGIN).expect("the text contains the separator");
-    let (before, after) =
-        handwritten.split_once(ALERTS_BEGIN).expect("the text contains the separator");
-    let (_, after) = after.split_once("\n\n").expect("the text contains the separator");
-    let alerts = alert_rows();
-    let metrics = metric_tables();
-    check("operate/metrics.md", &format!("{before}{ALERTS_BEGIN}{alerts}\n{after}{metrics}"));
+    let introduction =
+        "The conformance suite verifies each [provider's](../sandboxes/classes.md) declarations.";
+    let table = classes::table();
+    check(
+        "reference/providers.md",
+        &format!("# Features of providers\n\n{GENERATED_NOTE} {introduction}\n\n{table}"),
+    );
+    let introduction = "See how to [scrape them, and what to alert on](../operate/metrics.md).";
+    let tables = metric_tables();
+    check(
+        "reference/metrics.md",
+        &format!("# Metrics\n\n{GENERATED_NOTE} {introduction}\n\n{tables}"),
+    );
+    let page = fs::read_to_string(path("operate/metrics.md")).expect("the file is readable");
+    let (before, after) = page.split_once(ALERTS_BEGIN).expect("the text contains the separator");
+    let after = &after[after.find("\n\n").map_or(after.len(), |end| end + 1)..];
+    check("operate/metrics.md", &format!("{before}{ALERTS_BEGIN}{}{after}", alert_rows()));
 }
 
 #[test]
