@@ -90,6 +90,9 @@ pub struct Host {
     pub accelerator: Accelerator,
     /// The reason that KVM is not used.
     pub kvm_problem: String,
+    /// Whether KVM is not used because a guest hung under it.
+    #[serde(default)]
+    pub kvm_timed_out: bool,
     /// The frequency of the time stamp counter. An emulated guest on a busy host fails to measure
     /// it, and hangs.
     pub tsc_khz: u64,

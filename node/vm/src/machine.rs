@@ -159,27 +159,26 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Runs `work`. Fails with `problem` if it fails, if it times out, or if QEMU exits.
+    /// Runs `work`. Fails with `problem` if it fails, if it times out, or if QEMU exits. The
+    /// error of a timeout has the kind `TimedOut`.
     pub(crate) async fn run<T>(
         self,
         problem: &str,
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let cause = tokio::select! {
+        let (cause, is_timeout) = tokio::select! {
             biased;
             outcome = tokio::time::timeout(self.timeout, work) => match outcome {
                 Ok(Ok(result)) => return Ok(result),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("{TIMED_OUT} {} s", self.timeout.as_secs()),
+                Ok(Err(error)) => (error.to_string(), error.kind() == io::ErrorKind::TimedOut),
+                Err(_) => (format!("no answer within {} s", self.timeout.as_secs()), true),
             },
-            status = self.exited => describe_exit(status),
+            status = self.exited => (describe_exit(status), false),
         };
-        Err(self.tail.error_with_console(&format!("{problem}: {cause}")))
+        let error = self.tail.error_with_console(&format!("{problem}: {cause}"));
+        Err(if is_timeout { io::Error::new(io::ErrorKind::TimedOut, error) } else { error })
     }
 }
-
-/// The words that identify the error of a guest that hangs.
-pub(crate) const TIMED_OUT: &str = "no answer within";
 
 /// Returns a new random seed and the current time.
 pub(crate) fn seed_and_clock() -> io::Result<SeedAndClock> {
@@ -227,5 +226,25 @@ impl Agent {
             response = call => response.map_err(io::Error::other),
             error = self.drive() => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_work_that_hangs_fails_with_a_timeout() {
+        let (tail, _console) = Tail::new().unwrap();
+        let guard = || Guard {
+            exited: Box::pin(pending::<ExitStatus>()),
+            timeout: Duration::from_millis(1),
+            tail: Arc::clone(&tail),
+        };
+        let hung = guard().run("no boot", pending::<io::Result<()>>()).await;
+        assert_eq!(hung.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let failure = async { Err::<(), _>(io::Error::other("no answer within 8 s")) };
+        let failed = guard().run("no boot", failure).await;
+        assert_eq!(failed.unwrap_err().kind(), io::ErrorKind::Other);
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     disk,
     hardware::{Accelerator, Host, SavedGuest, Shape},
     kernel::{Kernel, modules},
-    machine::{Agent, Machine, TIMED_OUT, seed_and_clock},
+    machine::{Agent, Machine, seed_and_clock},
     qemu::{Devices, Disk, Start},
     run_tool,
     tail::Tail,
@@ -95,8 +95,8 @@ pub struct KvmAttempt {
 impl KvmAttempt {
     /// A guest that hangs keeps a core busy until its timeout, so it is not booted again while the
     /// agent starts its first pods.
-    fn is_worthwhile(self, kvm_problem: &str) -> bool {
-        self.number > 0 || !kvm_problem.contains(TIMED_OUT)
+    fn is_worthwhile(self, kvm_timed_out: bool) -> bool {
+        self.number > 0 || !kvm_timed_out
     }
 
     fn marker(self) -> String {
@@ -162,7 +162,7 @@ impl Settings {
             flock(&lock, FlockOperation::LockExclusive)?;
             let cached = read(&entry)?;
             if cached.accelerator == Accelerator::Emulation
-                && attempt.is_worthwhile(&cached.kvm_problem)
+                && attempt.is_worthwhile(cached.kvm_timed_out)
                 && File::create_new(entry.join(attempt.marker())).is_ok()
                 && let Ok(host) = self.trial(&qemu, &kernel, &boot, shape).await
             {
@@ -268,6 +268,7 @@ impl Settings {
             q35_version: q35_version(qemu)?,
             accelerator: Accelerator::Kvm,
             kvm_problem: String::new(),
+            kvm_timed_out: false,
             tsc_khz: tsc_khz().await,
             kernel_version: kernel.version.clone(),
             boot: boot.to_owned(),
@@ -278,12 +279,15 @@ impl Settings {
             self.warm_with_timeout(&host, shape, timeout).await.map(drop)
         };
         let kvm_problem = match self.accelerator {
-            Some(Accelerator::Emulation) => Some("KVM is disabled in the configuration".to_owned()),
+            Some(Accelerator::Emulation) => {
+                Some(io::Error::other("KVM is disabled in the configuration"))
+            }
             Some(Accelerator::Kvm) => boot_under_kvm(self.timeout).await.map(|()| None)?,
-            None => boot_under_kvm(KVM_TRIAL_TIMEOUT).await.err().map(|error| error.to_string()),
+            None => boot_under_kvm(KVM_TRIAL_TIMEOUT).await.err(),
         };
         if let Some(problem) = kvm_problem {
-            (host.accelerator, host.kvm_problem) = (Accelerator::Emulation, problem);
+            (host.accelerator, host.kvm_problem) = (Accelerator::Emulation, problem.to_string());
+            host.kvm_timed_out = problem.kind() == io::ErrorKind::TimedOut;
         }
         let saved = self.warm(&host, shape).await;
         let saved = saved.context(format_args!("use the kernel {}", kernel.image.display()))?;
@@ -399,10 +403,9 @@ mod tests {
 
     #[test]
     fn a_starting_agent_tries_kvm_again_unless_the_last_guest_hung() {
-        let hang = format!("the guest did not boot: {TIMED_OUT} 8 s");
         let attempt = |number| KvmAttempt { agent_pid: 1, number };
-        assert!(attempt(0).is_worthwhile("cannot open /dev/kvm: Permission denied"));
-        assert!(!attempt(0).is_worthwhile(&hang));
-        assert!(attempt(1).is_worthwhile(&hang));
+        assert!(attempt(0).is_worthwhile(false));
+        assert!(!attempt(0).is_worthwhile(true));
+        assert!(attempt(1).is_worthwhile(true));
     }
 }
