@@ -70,6 +70,17 @@ pub struct WaitReason {
     pub waiting: &'static str,
     /// The details, and how to fix the problem.
     pub message: String,
+    /// Whether the wait is a normal part of recovery: for the provider after a reboot, or for a
+    /// claim after a cluster restore. It does not fail the wake of a hibernated pod.
+    pub is_recovering: bool,
+}
+
+impl WaitReason {
+    /// Creates the reason for a wait that is not part of recovery.
+    #[must_use]
+    pub fn new(reason: Reason, waiting: &'static str, message: String) -> Self {
+        Self { reason, waiting, message, is_recovering: false }
+    }
 }
 
 impl Error {

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The reason reported for a provider until its first self-test has finished.
-pub(super) const STARTING: &str = "the first self-test is still running";
+const STARTING: &str = "the first self-test is still running";
 
 /// The set of providers. Clones share the reports.
 #[derive(Clone)]
@@ -132,6 +132,13 @@ impl Providers {
     pub(crate) fn is_starting_for(&self, pod: &v1::Pod) -> bool {
         let is_bound = |report: &v1::Provider| bound_provider(pod) == Some(report.name.as_str());
         self.reports().iter().any(|report| report.reason == STARTING && is_bound(report))
+    }
+
+    /// Like [`Self::is_starting_for`], but also for a pod whose binding names no provider.
+    pub(crate) fn awaits_self_test(&self, pod: &v1::Pod) -> bool {
+        self.reports()
+            .iter()
+            .any(|report| report.reason == STARTING && is_allowed(pod, &report.name))
     }
 
     async fn probe_only(&self, should_probe: fn(&str) -> bool) {
@@ -408,5 +415,16 @@ mod tests {
             () = providers.changed() => {}
         }
         assert!(providers.reports().iter().any(|report| report.name == "fails" && !report.healthy));
+    }
+
+    #[tokio::test]
+    async fn a_pod_awaits_the_first_self_test_only_until_it_has_a_result() {
+        let fake = Arc::new(FakeRuntime::default());
+        fake.fail_next_probe();
+        let providers = Providers::new(vec![fake.clone()], None);
+        providers.probe_only(|_| false).await;
+        assert!(providers.awaits_self_test(&v1::Pod::default()));
+        providers.probe().await;
+        assert!(!providers.awaits_self_test(&v1::Pod::default()));
     }
 }

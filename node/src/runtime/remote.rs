@@ -101,7 +101,7 @@ impl RemoteProvider {
                 let login = state::read_login(client, namespace).await.map_err(|problem| {
                     let reason = Reason::ConfigMissing;
                     let waiting = "CreateContainerConfigError";
-                    Error::Waiting(WaitReason { reason, waiting, message: problem.to_string() })
+                    Error::Waiting(WaitReason::new(reason, waiting, problem.to_string()))
                 })?;
                 state.create(&self.config, namespace, Some(&login), network)
             }

@@ -384,6 +384,7 @@ impl Engine {
         // Check this before choosing a provider. If the self-test finished in between, the opposite
         // order would treat a temporary refusal as final.
         let is_starting = self.deps.providers.is_starting_for(&desired);
+        let awaits_self_test = self.deps.providers.awaits_self_test(&desired);
         let limit_refusal = self.check_concurrency_limit(uid, index, &desired).err();
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let main = pod.main_container_name().to_owned();
@@ -424,8 +425,10 @@ impl Engine {
                         || pod.hibernation.has_checkpoint()) =>
             {
                 let Refusal { reason, message } = refusal;
-                let wait_reason =
-                    WaitReason { reason, waiting: reason.as_str(), message: message.clone() };
+                let wait_reason = WaitReason {
+                    is_recovering: awaits_self_test && reason == Reason::ProviderUnavailable,
+                    ..WaitReason::new(reason, reason.as_str(), message.clone())
+                };
                 let is_changed =
                     container.wait_reason.replace(wait_reason.clone()) != Some(wait_reason);
                 pod.status_changed |= is_changed;
@@ -475,7 +478,7 @@ impl Engine {
         pod.status_changed |= is_changed;
         self.prepare_after(uid, index, &desired, delay);
         if is_changed {
-            let WaitReason { reason, waiting, message } = wait_reason;
+            let WaitReason { reason, waiting, message, .. } = wait_reason;
             match waiting {
                 _ if is_config => self.emit(uid, Severity::Warning, reason.as_str(), message),
                 PULL_BACKOFF => {

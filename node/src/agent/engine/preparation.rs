@@ -166,15 +166,19 @@ impl Preparation {
 fn config_wait_reason(error: &ConfigError, spec: &Spec) -> WaitReason {
     // The node is still removing the previous pod after a reset, or the servers are looking for a
     // claim's newest copy. Clients would take a configuration error as final.
-    let is_transient = matches!(
+    let is_recovering = matches!(
         error,
-        ConfigError::SetUpVolume { source: crate::volumes::Error::ClaimInUse, .. }
-            | ConfigError::Claim(crate::agent::volumes::claims::Error::AwaitsRecovery(_))
+        ConfigError::Claim(crate::agent::volumes::claims::Error::AwaitsRecovery(_))
     );
+    let is_transient = is_recovering
+        || matches!(
+            error,
+            ConfigError::SetUpVolume { source: crate::volumes::Error::ClaimInUse, .. }
+        );
     let waiting = match spec.workload {
         Workload::Container(_) if is_transient => "ContainerCreating",
         Workload::Process => Reason::ConfigMissing.as_str(),
         Workload::Container(_) => "CreateContainerConfigError",
     };
-    WaitReason { reason: Reason::ConfigMissing, waiting, message: error.to_string() }
+    WaitReason { reason: Reason::ConfigMissing, waiting, message: error.to_string(), is_recovering }
 }

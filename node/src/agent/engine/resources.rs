@@ -243,11 +243,11 @@ impl PodResources {
         networks.service_links(&spec.namespace).ok_or_else(|| {
             let message =
                 "the node has not yet received the services, which enableServiceLinks needs";
-            Error::Waiting(WaitReason {
-                reason: Reason::ConfigMissing,
-                waiting: "ContainerCreating",
-                message: message.to_owned(),
-            })
+            Error::Waiting(WaitReason::new(
+                Reason::ConfigMissing,
+                "ContainerCreating",
+                message.to_owned(),
+            ))
         })
     }
 
@@ -283,7 +283,7 @@ impl PodResources {
         result.map_err(|error| {
             let message = format!("the pod has no network yet: {error}");
             let reason = Reason::NetworkUnavailable;
-            Error::Waiting(WaitReason { reason, waiting: reason.as_str(), message })
+            Error::Waiting(WaitReason::new(reason, reason.as_str(), message))
         })
     }
 

@@ -126,11 +126,11 @@ fn a_refused_pod_has_failed_with_the_stable_reason() {
 
 #[test]
 fn a_pod_that_waits_for_a_secret_names_it() {
-    let missing = WaitReason {
-        reason: Reason::ConfigMissing,
-        waiting: "ConfigMissing",
-        message: "Secret db does not exist".to_owned(),
-    };
+    let missing = WaitReason::new(
+        Reason::ConfigMissing,
+        "ConfigMissing",
+        "Secret db does not exist".to_owned(),
+    );
     let status_in = |phase| {
         TestPod::single(phase, |container| container.wait_reason = Some(missing.clone())).status()
     };
@@ -150,11 +150,8 @@ fn a_waiting_container_has_the_reason_that_kubernetes_uses() {
     let not_started = |reason: &str| {
         exit(ExitKind::NotStarted { reason: reason.to_owned(), message: "no".to_owned() })
     };
-    let pull_wait = WaitReason {
-        reason: Reason::ArtifactFetchFailed,
-        waiting: "ImagePullBackOff",
-        message: "no".to_owned(),
-    };
+    let pull_wait =
+        WaitReason::new(Reason::ArtifactFetchFailed, "ImagePullBackOff", "no".to_owned());
     let in_backoff =
         |last_exit| TestPod::single(Phase::BackingOff, |container| container.last_exit = last_exit);
     for (test_pod, pod, container) in [

@@ -45,10 +45,6 @@ use crate::{
 const BACKOFF_INITIAL: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The end of the message about a claim that awaits recovery.
-pub(crate) const AWAITS_RECOVERY: &str =
-    "waits until the servers have looked for a newer copy on every node";
-
 /// Manages the claims of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeClaims {
@@ -102,7 +98,9 @@ pub(crate) enum Error {
         "PersistentVolumeClaim {0} is no longer on this node: delete the pod and create it again"
     )]
     Elsewhere(String),
-    #[error("the cluster was restored: PersistentVolumeClaim {0} {AWAITS_RECOVERY}")]
+    #[error(
+        "the cluster was restored: PersistentVolumeClaim {0} waits until the servers have looked for a newer copy on every node"
+    )]
     AwaitsRecovery(String),
     #[error("cannot restore PersistentVolumeClaim {name}: {source}")]
     Restore { name: String, source: storage_snapshots::Error },

@@ -26,7 +26,7 @@ pub(super) fn add(
     }
     let (names, edits) = devices.allocate(dir, container.gpus as usize).map_err(|error| {
         let reason = Reason::InsufficientResources;
-        Error::Waiting(WaitReason { reason, waiting: reason.as_str(), message: error.to_string() })
+        Error::Waiting(WaitReason::new(reason, reason.as_str(), error.to_string()))
     })?;
     container.security.groups.extend(edits.groups);
     spec.env.extend(edits.env.into_iter().map(|(name, value)| (name, escape(&value))));

@@ -28,14 +28,11 @@ pub(super) fn load(dir: &Path, spec: &mut Spec) -> Result<(), Error> {
     let filter = read(dir, &name)
         .and_then(|json| SeccompFilter::compile(&json, security, &kernel))
         .map_err(|error| {
-            Error::Waiting(WaitReason {
-                reason: Reason::ConfigMissing,
-                waiting: "CreateContainerError",
-                message: format!(
-                    "cannot load the seccomp profile {name:?}: {error}; install a valid profile in {} on the node",
-                    dir.display()
-                ),
-            })
+            let message = format!(
+                "cannot load the seccomp profile {name:?}: {error}; install a valid profile in {} on the node",
+                dir.display()
+            );
+            Error::Waiting(WaitReason::new(Reason::ConfigMissing, "CreateContainerError", message))
         })?;
     security.localhost_profile = Some(LocalhostProfile { name, filter });
     Ok(())

@@ -111,7 +111,7 @@ impl Downloads {
             let _ = fs::remove_file(&file);
             let reason = Reason::ArtifactFetchFailed;
             let message = format!("cannot download the disk image: {error}");
-            return Err(Error::Waiting(WaitReason { reason, waiting: reason.as_str(), message }));
+            return Err(Error::Waiting(WaitReason::new(reason, reason.as_str(), message)));
         }
         create_private_directory(&self.dir).map_err(create_failed)?;
         // Another pod may have cached the image first.

@@ -134,7 +134,7 @@ impl Cache {
         let waiting_error = |cause: String| {
             let reason = Reason::ArtifactFetchFailed;
             let message = format!("cannot download the module: {cause}");
-            Error::Waiting(WaitReason { reason, waiting: reason.as_str(), message })
+            Error::Waiting(WaitReason::new(reason, reason.as_str(), message))
         };
         let _download = self.downloads.acquire().await;
         let module =

@@ -11,9 +11,7 @@ use boss_proto::{
 use super::{Stage, requesting_generation};
 use crate::agent::{
     engine::{lifecycle::Phase, order::Role, pod::Pod},
-    providers::STARTING,
     status::timestamp,
-    volumes::claims::AWAITS_RECOVERY,
 };
 
 const HIBERNATED: &str = "the pod's memory is on disk: any use wakes it";
@@ -64,9 +62,8 @@ impl Pod {
         let waiting = waiting.filter_map(|container| container.wait_reason.as_ref()).next();
         let restore_failure = waiting
             .filter(|_| stage == Stage::Hibernated && phase != Phase::Halted)
-            .map(|wait| &wait.message)
-            // The caller waits for the provider after a reboot, and for its claims after a restore.
-            .filter(|message| !message.ends_with(STARTING) && !message.ends_with(AWAITS_RECOVERY));
+            .filter(|wait| !wait.is_recovering)
+            .map(|wait| &wait.message);
         let restore_failure = restore_failure.or(state.restore_failure.as_ref());
         match stage {
             Stage::Hibernated => show_hibernated(self, status),

@@ -173,9 +173,9 @@ fn check_sub_path(volume: &str, files: &Path, sub_path: &Path) -> Result<(), Err
 }
 
 fn mount_failure_reason(error: &io::Error) -> WaitReason {
-    WaitReason {
-        reason: Reason::ConfigMissing,
-        waiting: "CreateContainerConfigError",
-        message: format!("cannot write the volume on the node: {error}"),
-    }
+    WaitReason::new(
+        Reason::ConfigMissing,
+        "CreateContainerConfigError",
+        format!("cannot write the volume on the node: {error}"),
+    )
 }

@@ -66,7 +66,7 @@ impl PodResources {
                 container.image
             );
             let reason = Reason::ArtifactFetchFailed;
-            return Err(Error::Waiting(WaitReason { reason, waiting: "ErrImagePull", message }));
+            return Err(Error::Waiting(WaitReason::new(reason, "ErrImagePull", message)));
         }
         check_provider(store, &guard)?;
         if snapshots::name_of(&container.image).is_some() && expands_holes(store, &guard) {
@@ -201,11 +201,7 @@ fn pull_policy(container: &Container, name: &Reference) -> PullPolicy {
 }
 
 pub(super) fn pull_failure_reason(error: &artifacts::Error) -> WaitReason {
-    WaitReason {
-        reason: Reason::ArtifactFetchFailed,
-        waiting: error.reason(),
-        message: error.to_string(),
-    }
+    WaitReason::new(Reason::ArtifactFetchFailed, error.reason(), error.to_string())
 }
 
 /// The digest of the image that a stopped container must restart on. Its writable layer is only
