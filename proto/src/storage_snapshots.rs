@@ -67,6 +67,13 @@ impl Location {
     }
 }
 
+/// Whether the `status.reason` of a StorageSnapshot or a PodSnapshot is an error of the bucket, such
+/// as `BucketFull`. The prefix also covers the reasons of other releases.
+#[must_use]
+pub fn is_bucket_failure(reason: &str) -> bool {
+    reason.starts_with("Bucket")
+}
+
 /// The node on which the snapshot is staged for a move; `None` for a stored snapshot.
 #[must_use]
 pub fn target_node(snapshot: &StorageSnapshot) -> Option<&str> {

@@ -60,7 +60,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns the reason for an object's status.
+    /// Returns the reason for an object's status. Controllers rely on the prefix `Bucket`.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {

@@ -24,7 +24,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     snapshots::Phase,
-    storage_snapshots::VERIFY,
+    storage_snapshots::{VERIFY, is_bucket_failure},
     v1::{Object, PodSnapshot},
 };
 use boss_raft::state::{Record, View, feasible::is_cordoned};
@@ -147,7 +147,7 @@ impl Snapshots {
         let reason = match placement.phase() {
             Phase::Failed => "SnapshotFailed",
             Phase::Lost => "SnapshotLost",
-            _ if placement.reason.starts_with("Bucket") => "UploadFailed",
+            _ if is_bucket_failure(&placement.reason) => "UploadFailed",
             Phase::Pending if !placement.reason.is_empty() => "CaptureDelayed",
             _ if !placement.reason.is_empty() => "TooFewCopies",
             _ => match self.progress.get(uid).and_then(Progress::verification_error) {

@@ -11,7 +11,7 @@ use boss_proto::{
     lifetime,
     object::Resource,
     references,
-    storage_snapshots::{self, Phase},
+    storage_snapshots::{self, Phase, is_bucket_failure},
     v1::{ObjectMeta, Pod, PodMove, StorageSnapshot, StorageSnapshotSpec},
 };
 use boss_raft::state::{Digest, Record, View};
@@ -148,7 +148,7 @@ impl Copies {
                 }
                 Phase::Ready => continue,
                 // The upload continues once the bucket is back, but its caller must not wait for that.
-                Phase::Pending if status.reason.starts_with("Bucket") => status.message,
+                Phase::Pending if is_bucket_failure(&status.reason) => status.message,
                 Phase::Pending if age_ms(stored, now_ms) < PENDING_MS_MAX => {
                     is_pending = true;
                     continue;

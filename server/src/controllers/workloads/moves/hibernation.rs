@@ -9,7 +9,7 @@ use boss_proto::{
     lifetime::{self, Suspension},
     object::Resource,
     pod_restart, snapshots,
-    storage_snapshots::Location as SnapshotLocation,
+    storage_snapshots::{Location as SnapshotLocation, is_bucket_failure},
     v1::{Pod, PodMove, PodSnapshot, Service},
 };
 use boss_raft::state::{Record, View};
@@ -145,7 +145,7 @@ fn upload_image(
     let location = &mut snapshot.spec.get_or_insert_default().location;
     match location.parse() {
         _ if status.in_bucket => Ok(None),
-        Ok(SnapshotLocation::Bucket) if status.reason.starts_with("Bucket") => {
+        Ok(SnapshotLocation::Bucket) if is_bucket_failure(&status.reason) => {
             Err(format!("cannot upload snapshot {name}: {}", status.message))
         }
         Ok(SnapshotLocation::Bucket) => Ok(Some(MoveStep::Wait(now_ms + RETRY_MS))),
