@@ -43,6 +43,7 @@ pub mod recovery;
 pub mod references;
 pub mod released;
 pub mod resize;
+pub mod sandbox_classes;
 pub mod scheduling;
 pub mod schema;
 pub mod security;

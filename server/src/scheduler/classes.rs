@@ -7,6 +7,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     quantity::{Bytes, MilliCpu},
+    sandbox_classes::UnavailableCause,
     v1::{
         ListSandboxClassesResponse, Node, Provider, ResourceList, RuntimeClass, SandboxClassStatus,
         UnavailableNodes,
@@ -64,11 +65,12 @@ fn status_of(
                 status.nodes_available += 1;
                 &mut status.nodes
             }
-            Err(reason) => {
+            Err((cause, reason)) => {
                 let groups = &mut status.unavailable;
                 let index = groups.iter().position(|group| group.reason == reason);
                 let index = index.unwrap_or_else(|| {
-                    groups.push(UnavailableNodes { reason, ..UnavailableNodes::default() });
+                    let cause = cause.to_string();
+                    groups.push(UnavailableNodes { reason, cause, ..UnavailableNodes::default() });
                     groups.len() - 1
                 });
                 groups[index].count += 1;
@@ -110,28 +112,32 @@ fn largest_node_sizes(nodes: &[&Node], class: SandboxClass, name: &str) -> Vec<R
     largest
 }
 
-/// Returns the provider if it can start a sandbox on the node now, or else the reason.
+/// Returns the provider if it can start a sandbox on the node now, or else the cause and its
+/// message.
 fn check_available<'n>(
     node: &Node,
     provider: Option<&'n Provider>,
     shows_messages: bool,
-) -> Result<&'n Provider, String> {
-    let provider = provider.ok_or("provider not enabled")?;
+) -> Result<&'n Provider, (UnavailableCause, String)> {
+    let provider =
+        provider.ok_or_else(|| (UnavailableCause::Provider, "provider not enabled".to_owned()))?;
     let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
     if !conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True") {
-        return Err("node not ready".to_owned());
+        return Err((UnavailableCause::Node, "node not ready".to_owned()));
     }
     if feasible::is_cordoned(node) {
-        return Err("node cordoned".to_owned());
+        return Err((UnavailableCause::Node, "node cordoned".to_owned()));
     }
     if let Some(pressure) = super::pressures(node.status.as_ref()).next() {
-        return Err(format!("node under {pressure}"));
+        return Err((UnavailableCause::Node, format!("node under {pressure}")));
     }
     match (provider.healthy, shows_messages) {
         (true, _) => Ok(provider),
-        (false, true) => Err(format!("provider not healthy: {}", provider.reason)),
+        (false, true) => {
+            Err((UnavailableCause::Provider, format!("provider not healthy: {}", provider.reason)))
+        }
         // The provider's message may reveal paths and versions of the host.
-        (false, false) => Err("provider not healthy".to_owned()),
+        (false, false) => Err((UnavailableCause::Provider, "provider not healthy".to_owned())),
     }
 }
 

@@ -5,6 +5,7 @@ use std::{fs, path::Path};
 
 use boss_proto::{
     features::Feature,
+    sandbox_classes::UnavailableCause,
     v1::{Node, SandboxClassStatus},
 };
 
@@ -70,7 +71,11 @@ pub(super) fn check_in_cluster(class: &SandboxClassStatus, nodes_total: u32) -> 
         (true, _) => Status::Warning,
         (false, _) => Status::Skipped,
     };
-    let is_unhealthy = class.unavailable.iter().any(|group| group.reason.contains("provider"));
+    let is_unhealthy = class.unavailable.iter().any(|group| match group.cause.as_str() {
+        // Servers up to 0.5.0 send only the message.
+        "" => group.reason.contains("provider"),
+        cause => cause == UnavailableCause::Provider.as_str(),
+    });
     let fix = if is_expected && !is_unhealthy {
         "bossctl get nodes shows which are not Ready or are cordoned".to_owned()
     } else {
@@ -154,7 +159,12 @@ mod tests {
                 class: "container".into(),
                 provider: provider.into(),
                 nodes_available,
-                unavailable: vec![UnavailableNodes { reason, count: 1, nodes: vec!["n1".into()] }],
+                unavailable: vec![UnavailableNodes {
+                    reason,
+                    count: 1,
+                    nodes: vec!["n1".into()],
+                    ..Default::default()
+                }],
                 ..Default::default()
             };
             check_in_cluster(&class, nodes_available + 1)
@@ -168,5 +178,26 @@ mod tests {
         let runsc = finding("runsc", 0);
         assert_eq!(runsc.check, "class/container/runsc");
         assert_eq!(runsc.message, "on 0 of 1 nodes; n1: provider not healthy: test reason");
+    }
+
+    #[test]
+    fn the_message_of_unavailable_nodes_selects_the_fix_only_without_a_cause() {
+        let suggests_nodes = |cause: &str, message: &str| {
+            let group = UnavailableNodes {
+                cause: cause.into(),
+                reason: message.into(),
+                ..Default::default()
+            };
+            let class = SandboxClassStatus {
+                provider: "container".into(),
+                unavailable: vec![group],
+                ..Default::default()
+            };
+            check_in_cluster(&class, 1).fix != Some(fix("container"))
+        };
+        assert!(!suggests_nodes("Provider", "reworded"));
+        assert!(suggests_nodes("Node", "the cloud provider has stopped it"));
+        assert!(!suggests_nodes("", "provider not enabled"));
+        assert!(suggests_nodes("", "node cordoned"));
     }
 }

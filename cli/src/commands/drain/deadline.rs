@@ -25,7 +25,11 @@ use futures_util::{StreamExt, future::join_all, stream};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::{decide, evict, key_of, list_pods, moves::CONCURRENT_MOVES_MAX, snapshots};
+use super::{
+    decide, evict, key_of, list_pods,
+    moves::{CONCURRENT_MOVES_MAX, FailedMove, move_away},
+    snapshots,
+};
 use crate::{
     args,
     commands::{
@@ -237,29 +241,28 @@ impl Evacuation<'_> {
 /// it, it is hibernated, and then needs only disk space or the bucket.
 async fn relocate(sandbox: &Sandbox, client: &Client) -> Result<String, sandbox::Error> {
     let node_of = |pod: Pod| pod.spec.unwrap_or_default().node_name;
-    let is_unschedulable =
-        |error: &sandbox::Error| error.to_string().contains(Reason::Unschedulable.as_str());
+    let is_unschedulable = |failed: &FailedMove| failed.reason == Reason::Unschedulable.as_str();
     let automatic = sandbox.clone().field_manager(inodes::DRAIN_FIELD_MANAGER);
-    let was_running = match automatic.move_to(None).await {
-        Err(error) if is_unschedulable(&error) => {
+    let was_running = match move_away(&automatic).await {
+        Err(failed) if is_unschedulable(&failed) => {
             match hibernation::run_state(&sandbox.pod().await?) {
-                Some(RunState::Stopped) => return Err(error),
+                Some(RunState::Stopped) => return Err(failed.error),
                 state => state == Some(RunState::Running),
             }
         }
-        moved => return Ok(format!("moved to {}", node_of(moved?))),
+        moved => return Ok(format!("moved to {}", node_of(moved.map_err(|failed| failed.error)?))),
     };
     automatic.hibernate(None).await?;
     // This move also refuses a pod that relies on inode numbers, which the bucket would change too.
-    match automatic.move_to(None).await {
-        Err(error)
-            if is_unschedulable(&error) || hibernation::is_in_bucket(&sandbox.pod().await?) =>
+    match move_away(&automatic).await {
+        Err(failed)
+            if is_unschedulable(&failed) || hibernation::is_in_bucket(&sandbox.pod().await?) =>
         {
             sandbox.hibernate(Some(Location::Bucket)).await?;
             Ok("hibernated into the bucket".to_owned())
         }
         moved => {
-            let node = node_of(moved?);
+            let node = node_of(moved.map_err(|failed| failed.error)?);
             // Otherwise queued pods would take every free place, and each wake would fail.
             let request = json!({ "resume": true, "timeoutSeconds": RESUME_TIMEOUT_SECONDS });
             let resume = json!({ "spec": { "queue": request } });

@@ -6,9 +6,10 @@ use boss_base::clock::{Clock, SystemClock};
 use boss_client::{
     Query, Sandbox,
     drain::{Judgement, is_movable, uses_claim},
+    sandbox,
 };
 use boss_proto::{
-    hibernation::run_state,
+    hibernation::{last_move, run_state},
     inodes,
     intent::{RunState, SandboxClass},
     key::Key,
@@ -90,7 +91,7 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
     let name = &key.name;
     let stays = |problem: &dyn std::fmt::Display| {
         let problem = problem.to_string();
-        if problem.contains(inodes::STILL_IN_USE) {
+        if is_still_in_use(&problem) {
             return Outcome::Blocked(output::clean(&problem));
         }
         let node = pod.spec.as_ref().map_or("", |spec| &spec.node_name);
@@ -109,14 +110,16 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
         return Outcome::Moved;
     }
     let sandbox = session.sandbox_of(pod).field_manager(inodes::DRAIN_FIELD_MANAGER);
-    match sandbox.move_to(None).await {
+    match move_away(&sandbox).await {
         Ok(moved) => {
             let node = moved.spec.unwrap_or_default().node_name;
             terminal::print(&format!("pods/{name} moved to {node}\n"));
             Outcome::Moved
         }
-        // The pod's state would not tell: a use may have woken it already.
-        Err(error) if error.to_string().contains(inodes::IN_USE) => {
+        // The pod's run state would not tell: a use may have woken it already.
+        Err(FailedMove { error, reason })
+            if reason == inodes::IN_USE || is_still_in_use(&error.to_string()) =>
+        {
             if !args.is_scale_in || run_state(pod) == Some(RunState::Hibernated) {
                 return stays(&error);
             }
@@ -127,7 +130,7 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
             }
             Outcome::Failed
         }
-        Err(error) => {
+        Err(FailedMove { error, .. }) => {
             terminal::note(&output::clean(&format!("warning: cannot move {key}: {error}")));
             if decide(pod, args) != Judgement::Delete {
                 return Outcome::Failed;
@@ -136,6 +139,32 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
             problem.map_or(Outcome::Failed, |problem| stays(&problem))
         }
     }
+}
+
+/// The error of a move.
+pub(super) struct FailedMove {
+    pub(super) error: sandbox::Error,
+    /// The reason in `status.lastMove`, or empty if the move has not started.
+    pub(super) reason: String,
+}
+
+/// Moves a sandbox to any other node.
+pub(super) async fn move_away(sandbox: &Sandbox) -> Result<Pod, FailedMove> {
+    let read_last_move = async || last_move(&sandbox.pod().await.ok()?).cloned();
+    let earlier_id = read_last_move().await.map(|earlier| earlier.id);
+    match sandbox.move_to(None).await {
+        Ok(moved) => Ok(moved),
+        Err(error) => {
+            let own = read_last_move().await.filter(|last| Some(&last.id) != earlier_id.as_ref());
+            Err(FailedMove { error, reason: own.map(|own| own.reason).unwrap_or_default() })
+        }
+    }
+}
+
+/// Whether a failed hibernation has left a pod running that relies on inode numbers. Agents report
+/// that only in the text of the failure.
+fn is_still_in_use(problem: &str) -> bool {
+    problem.contains(inodes::STILL_IN_USE)
 }
 
 /// Hibernates a pod that is about to be evicted, because only its checkpoint shows whether it relies
@@ -149,7 +178,7 @@ async fn hibernate_if_inodes_are_in_use(pod: &Pod, sandbox: &Sandbox) -> Option<
     }
     let problem = match sandbox.hibernate(None).await.map_err(|error| error.to_string()) {
         Ok(hibernated) => inodes::obstacle(&hibernated),
-        Err(cause) => return cause.contains(inodes::STILL_IN_USE).then_some(cause),
+        Err(cause) => return is_still_in_use(&cause).then_some(cause),
     };
     if problem.is_none() {
         // The eviction also removes a pod that has not woken.

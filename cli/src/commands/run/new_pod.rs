@@ -132,7 +132,7 @@ impl<'a> NewPod<'a> {
                 let action = format!("cannot run {}", self.args.image_and_command.join(" "));
                 let exit = Exit::Program(cause.exit_code.unwrap_or(NOT_RUN));
                 let mut failure = Failure::new(exit, action, output::clean(&cause.message));
-                if cause.message.starts_with("no provider for") {
+                if cause.reason == boss_client::sandbox::NotStartedReason::Unschedulable {
                     failure.hint =
                         Some("bossctl doctor cluster, to see what the nodes lack".into());
                 }

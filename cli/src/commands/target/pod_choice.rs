@@ -23,14 +23,12 @@ pub(in crate::commands) async fn running_pod(
     let key = super::key(session, kind, &name);
     let pods = pods_of_workload(kind, &name, session).await?;
     let action = format!("cannot choose a pod of {key}");
-    match terminal::with_spinner("loading", best_pod(&session.client, &pods)).await {
-        Ok(pod) => Ok(pod),
-        Err(Error::Unavailable(detail)) if detail.message == NO_RUNNING_POD => {
-            Err(Failure::new(Exit::Failed, action, NO_RUNNING_POD)
-                .with_hint(format!("bossctl describe {}", super::to_args(&key, session))))
-        }
-        Err(error) => Err(Failure::from_client(action, &error)),
-    }
+    let listed = terminal::with_spinner("loading", session.client.list(&pods)).await;
+    let listed = listed.map_err(|error| Failure::from_client(&action, &error))?;
+    select_best(&listed.objects).map(str::to_owned).ok_or_else(|| {
+        Failure::new(Exit::Failed, action, NO_RUNNING_POD)
+            .with_hint(format!("bossctl describe {}", super::to_args(&key, session)))
+    })
 }
 
 const NO_RUNNING_POD: &str = "none of its pods is running";
