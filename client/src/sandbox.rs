@@ -26,6 +26,7 @@ mod file_operations;
 mod file_relay;
 mod files;
 mod hibernation;
+mod legacy;
 mod lifecycle;
 mod lifetime;
 mod logs;

@@ -4,27 +4,13 @@
 use std::io;
 
 use boss_base::archive;
-use boss_proto::{commands, lifetime::SUSPENDED_REFUSAL, streams::PORT_CLOSED};
+use boss_proto::{commands, streams::PORT_CLOSED};
 
+use super::legacy;
 use crate::{Detail, Error as ApiError};
 
 const NODE_REFUSED: &str = "NODE_REFUSED";
 const POD_ENDED: &str = "POD_ENDED";
-
-// Agents report why they reject a request only as text, and released agents cannot be changed.
-/// Prefixes and suffixes of the agents' messages when no container is running.
-const NOT_RUNNING: [&str; 6] = [
-    "nothing of ",
-    " has not started",
-    "the sandbox has ended",
-    "the program has ended",
-    "no container of the pod is running",
-    ": start the pod",
-];
-/// The prefix of released agents' message when nothing listens on a port.
-const PORT_CLOSED_PREFIX: &str = "nothing in the pod takes a connection";
-/// The suffix of the agents' message for a missing file.
-const NO_SUCH_FILE: &str = "(os error 2)";
 
 /// The error of a sandbox operation.
 #[derive(Debug, thiserror::Error)]
@@ -218,7 +204,7 @@ impl Error {
     /// to the path that the caller requested.
     pub(super) fn from_copy(error: ApiError) -> Self {
         let Detail { reason, message, .. } = error.detail();
-        if reason == NODE_REFUSED && message.ends_with(NO_SUCH_FILE) {
+        if reason == NODE_REFUSED && legacy::is_file_missing(message) {
             return Self::FileNotFound(error);
         }
         error.into()
@@ -228,13 +214,10 @@ impl Error {
 impl From<ApiError> for Error {
     fn from(error: ApiError) -> Self {
         let Detail { reason, message, .. } = error.detail();
-        let is_not_running = NOT_RUNNING
-            .iter()
-            .any(|phrase| message.starts_with(phrase) || message.ends_with(phrase));
         let variant = match (&error, reason.as_str()) {
             (_, POD_ENDED) => Self::NotRunning,
             (_, PORT_CLOSED) => Self::PortClosed,
-            (_, NODE_REFUSED | commands::NOT_RUNNING) if message.contains(SUSPENDED_REFUSAL) => {
+            (_, NODE_REFUSED | commands::NOT_RUNNING) if legacy::is_suspended(message) => {
                 Self::Suspended
             }
             (_, commands::NOT_RUNNING) => Self::NotRunning,
@@ -249,8 +232,10 @@ impl From<ApiError> for Error {
             (_, commands::COMMAND_EXISTS) => Self::CommandExists,
             (_, commands::COMMAND_FINISHED) => Self::CommandFinished,
             (_, commands::INPUT_CLOSED) => Self::InputClosed,
-            (_, NODE_REFUSED) if message.starts_with(PORT_CLOSED_PREFIX) => Self::PortClosed,
-            (ApiError::Precondition(_), _) | (_, NODE_REFUSED) if is_not_running => {
+            (_, NODE_REFUSED) if legacy::is_port_closed(message) => Self::PortClosed,
+            (ApiError::Precondition(_), _) | (_, NODE_REFUSED)
+                if legacy::is_not_running(message) =>
+            {
                 Self::NotRunning
             }
             (_, NODE_REFUSED) => Self::Api,

@@ -1,5 +1,10 @@
 //! Dedicated connections, each carrying a single stream to one specific server.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
 use boss_base::tls::{ConnectError, PeerCertificate};
 use boss_proto::ids::ServerId;
 use http::Uri;
@@ -8,16 +13,18 @@ use tonic::transport::Channel;
 use super::{Servers, connect, transport};
 use crate::{Endpoint, Error, Session, error::Detail};
 
-/// The start of the identity check's error, which the TLS library passes on only as text.
-const EXPECTED_SERVER: &str = "expected server";
-
 impl Servers {
     /// Connects to `address`, and verifies that the server with this id responds there.
     pub(crate) async fn dial(&self, address: &Endpoint, id: ServerId) -> Result<Channel, Error> {
         let connector = self.dial_settings.connector();
         let connector =
             connector.ok_or_else(|| Error::config("an in-process client cannot dial a server"))?;
-        let connector = connector.with_check(move |certificate| check_id(id, certificate));
+        // The connector's error does not tell this check from its others, such as revocation.
+        let is_other_server = Arc::new(AtomicBool::new(false));
+        let mismatch = Arc::clone(&is_other_server);
+        let connector = connector.with_check(move |certificate| {
+            check_id(id, certificate).inspect_err(|_| mismatch.store(true, Ordering::Relaxed))
+        });
         let timeout = self.dial_settings.timeout;
         let dial = tower::service_fn(move |uri: Uri| {
             let connector = connector.clone();
@@ -27,7 +34,8 @@ impl Servers {
             transport(address, self.dial_settings.keep_alive)?.connect_with_connector(dial).await;
         connected.map_err(|error| {
             let message = reason(&error);
-            let reason = if message.contains(EXPECTED_SERVER) { Session::OTHER_SERVER } else { "" };
+            let reason =
+                if is_other_server.load(Ordering::Relaxed) { Session::OTHER_SERVER } else { "" };
             Error::Unavailable(Detail { reason: reason.to_owned(), ..Detail::new(message) })
         })
     }
@@ -38,7 +46,7 @@ fn check_id(id: ServerId, certificate: &PeerCertificate) -> Result<(), String> {
     if certificate.uris.iter().any(|uri| uri.starts_with("boss://") && uri.ends_with(&suffix)) {
         return Ok(());
     }
-    Err(format!("{EXPECTED_SERVER} {id}, found [{}]", certificate.uris.join(", ")))
+    Err(format!("expected server {id}, found [{}]", certificate.uris.join(", ")))
 }
 
 /// Extracts our connect error, which names the address and the cause. Tonic's wrapper shows
