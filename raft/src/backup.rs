@@ -26,6 +26,7 @@ use boss_proto::{
     raft::v1::{Caller, Command, Operation, Update, operation::Action},
     v1::{ControlPlane, MembershipChange, Object},
 };
+use boss_raft_state::{State, apply, rbac::SERVERS_GROUP};
 use openraft::storage::RaftLogStorage;
 use pbjson_types::Timestamp;
 
@@ -33,7 +34,6 @@ use crate::{
     config::Limits,
     disk::DiskSpace,
     log::{self, Log, Owner},
-    state::{State, apply, rbac::SERVERS_GROUP},
     storage::{AppliedPosition, snapshot},
     types::{LogId, Member, Membership, StoredMembership, Vote},
 };

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use boss_proto::raft::v1;
+use boss_raft_state::Digest;
 use openraft::EntryPayload;
 
-use crate::state::Digest;
 use crate::storage::HashCheckpoint;
 
 use crate::types::{

@@ -3,15 +3,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use boss_base::{clock::Clock, tasks::Tasks};
+use boss_base::{
+    bugs::{self, Bug},
+    clock::Clock,
+    tasks::Tasks,
+};
+use boss_raft_state::rows::changelog;
 use openraft::Raft;
 
 use crate::{
-    bugs::{self, Bug},
     config::Limits,
     log::Log,
     metric_definitions::SNAPSHOTS_TRIGGERED,
-    state::rows::changelog,
     storage::{PublishedState, StateMachine},
     types::TypeConfig,
 };

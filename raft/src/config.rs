@@ -3,8 +3,9 @@
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use boss_proto::ids::{ClusterId, ServerId};
+use boss_raft_state::ApplyVersion;
 
-use crate::{export::Exporter, log::Disk, state::ApplyVersion, types::Member};
+use crate::{export::Exporter, log::Disk, types::Member};
 
 /// The default disk reserve: enough for several log segments and for the writes in flight when the
 /// disk is found to be full.

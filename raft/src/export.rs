@@ -8,14 +8,11 @@ use boss_proto::{
     ids::Revision,
     raft::v1::{Command, Operation},
 };
+use boss_raft_state::{Change, Outcome, Position, Registry};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::{
-    log::can_contain,
-    state::{Change, Outcome, Position, Registry},
-    types::LogId,
-};
+use crate::{log::can_contain, types::LogId};
 
 /// A command from the log, with its encoded size.
 #[derive(Debug, Clone, Copy)]

@@ -2,16 +2,13 @@
 //! The tests here run each target briefly. Compiled only for tests and fuzzers.
 
 use boss_proto::{key::Key, raft::v1};
+use boss_raft_state::{
+    Limits,
+    rows::{self, Loader, changelog},
+};
 use prost::Message;
 
-use crate::{
-    codec,
-    state::{
-        Limits,
-        rows::{self, Loader, changelog},
-    },
-    types::Proposal,
-};
+use crate::{codec, types::Proposal};
 pub use crate::{
     log::fuzz::log_recovery,
     storage::snapshot::fuzz::{description, snapshot},

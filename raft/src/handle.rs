@@ -24,6 +24,7 @@ use boss_proto::{
     ids::{ClusterId, Incarnation, Revision, ServerId},
     raft::v1::Operation,
 };
+use boss_raft_state::{ApplyVersion, Outcome, View, WatchFilter, watch::Fanout};
 use openraft::{
     Raft, RaftMetrics,
     async_runtime::watch::WatchReceiver,
@@ -45,10 +46,9 @@ use crate::{
     metric_definitions as metric,
     network::{LeaderContact, PeerIdentity, PeerService, Peers, known_members::KnownMembers},
     reads::{ReadError, Reads, VoteGuard},
-    state::{ApplyVersion, Outcome, View, WatchFilter},
     storage::{PublishedState, StateMachine},
     types::{Address, Member, TypeConfig},
-    watch::{Fanout, Watcher},
+    watch::Watcher,
 };
 use handover::{HandoverOutcome, LeadershipTransfer};
 use proposals::Proposals;

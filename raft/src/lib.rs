@@ -1,5 +1,5 @@
-//! Raft consensus and the replicated registry: applies commands and returns their outcomes, on top
-//! of a write-ahead log and sled. This is the only crate that depends on openraft or sled.
+//! Raft consensus: replicates commands, applies them with [`boss_raft_state`], and stores the result
+//! in a write-ahead log and sled. This is the only crate that depends on openraft or sled.
 
 #![allow(
     unexpected_cfgs,
@@ -10,14 +10,12 @@ pub mod handle;
 pub mod reads;
 pub mod watch;
 
-pub mod state;
 pub mod storage;
 
 pub mod backup;
 pub mod config;
 pub mod types;
 
-mod bugs;
 mod clocks;
 mod compaction;
 pub mod disk;
@@ -29,12 +27,16 @@ mod export;
 
 pub mod codec;
 pub mod log;
-#[cfg(test)]
-mod model;
 pub mod network;
+#[cfg(test)]
+#[path = "../state/tests/fixtures/cluster.rs"]
+#[expect(dead_code, reason = "only the tests of the state machine use every fixture")]
+mod testing;
 
 use boss_base::metric_definitions::raft as metric_definitions;
 
+pub use boss_raft_state as state;
+pub use boss_raft_state::{ApplyVersion, WatchFilter};
 pub use config::{Config, ElectionProfile, ReadMode};
 pub use export::{AppliedChanges, Exporter, LoggedCommand};
 pub use handle::{
@@ -47,6 +49,5 @@ pub use network::{
     server_uri,
 };
 pub use reads::ReadError;
-pub use state::{ApplyVersion, WatchFilter};
 pub use types::Member;
 pub use watch::{WatchError, Watcher};

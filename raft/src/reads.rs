@@ -12,6 +12,7 @@ mod vote_guard;
 use std::{sync::Arc, time::Duration};
 
 use boss_base::{
+    bugs::{self, Bug},
     cached,
     clock::Clock,
     tasks::{OnExit, Tasks},
@@ -27,7 +28,6 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::{suspension::SuspendDetector, vote_guard::VoteGuard};
 use crate::{
-    bugs::{self, Bug},
     config::{ElectionProfile, ReadMode},
     metric_definitions::{READ_ROUND_READS, READ_ROUND_SECONDS, READ_ROUNDS},
     network::Peers,

@@ -11,9 +11,8 @@ use boss_proto::{
     raft::v1::{Command, Operation, operation::Action},
     wire::{Input, Wire},
 };
+use boss_raft_state::{ApplyVersion, Outcome, record::may_share_buffer};
 use bytes::Bytes;
-
-use crate::state::{ApplyVersion, Outcome, record::may_share_buffer};
 
 /// The maximum encoded size of a command before apply version 9.
 pub(crate) const SMALL_COMMAND_BYTES_MAX: usize = 256 * 1024;
@@ -253,14 +252,14 @@ mod tests {
         raft::v1::Txn,
         v1::{self, RequestId},
     };
+    use boss_raft_state::{Position, State, apply};
     use proptest::{collection::vec, prelude::*};
     use prost::Message;
 
     use super::*;
-    use crate::state::{
-        Position, State, apply,
-        apply::tests::{Run, small_limits, step},
-        testing::{create, meta},
+    use crate::testing::{
+        create, meta,
+        steps::{Run, small_limits, step},
     };
 
     /// A command with this many operations, the first of which has this many bytes of padding.

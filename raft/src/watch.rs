@@ -1,8 +1,4 @@
-//! Watches on the registry. A watcher is a cursor into the shared history, and is woken when a
-//! matching event occurs. It has no queue of its own, so a slow watcher does not slow the others.
-//! Filters are limited to kind, namespace, node and name.
-
-mod fanout;
+//! Connects the watches of [`boss_raft_state::watch`] to the views that this server publishes.
 
 use std::{
     sync::Arc,
@@ -10,30 +6,13 @@ use std::{
 };
 
 use boss_proto::ids::Revision;
-
-pub(crate) use self::fanout::Fanout;
-use self::fanout::Subscription;
-use crate::{
-    state::{Event, View, WatchFilter},
-    storage::PublishedState,
+pub use boss_raft_state::watch::WatchError;
+use boss_raft_state::{
+    Event, View, WatchFilter,
+    watch::{Cursor, Fanout},
 };
 
-/// The maximum number of events per batch, which bounds the memory that a stalled watcher holds.
-const EVENTS_MAX: usize = 64;
-
-/// The reason a watch has ended.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WatchError {
-    /// The history no longer reaches back to the watch's position. The client must list again.
-    #[error("the watch position is no longer in the history; the current revision is {current}")]
-    Expired {
-        /// The revision at which to list and resume.
-        current: Revision,
-    },
-    /// The server is stopping.
-    #[error("the server is shutting down")]
-    Closed,
-}
+use crate::{metric_definitions::WATCHERS_WOKEN, storage::PublishedState};
 
 /// Yields the events after a revision, in order and exactly once.
 pub struct Watcher {
@@ -67,65 +46,44 @@ impl Watcher {
     }
 
     /// Ready when [`Watcher::take`] may return events.
+    #[inline]
     pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WatchError>> {
         self.cursor.poll_ready(cx)
     }
 
     /// Returns a bounded batch of the next events in a view, which is empty if there are none. If
     /// there may be more, the next [`Watcher::poll_ready`] is ready.
+    #[inline]
     pub fn take(&mut self, view: &View) -> Result<Vec<Arc<Event>>, WatchError> {
         self.cursor.take(view)
     }
 
     /// The revision up to which everything was delivered, for use in bookmarks.
     #[must_use]
+    #[inline]
     pub fn position(&mut self) -> Revision {
         self.cursor.position()
     }
 }
 
-/// A position in the history, independent of who publishes the views.
-pub(crate) struct Cursor {
-    subscription: Subscription,
-    position: Revision,
-    /// Whether the last read returned all available events.
-    caught_up: bool,
-}
-
-impl Cursor {
-    pub(crate) fn new(fanout: &Fanout, filter: WatchFilter, from: Revision) -> Self {
-        Self { subscription: fanout.subscribe(filter), position: from, caught_up: false }
-    }
-
-    pub(crate) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), WatchError>> {
-        let notification = self.subscription.poll_ready(cx);
-        if self.subscription.is_closed() {
-            return Poll::Ready(Err(WatchError::Closed));
+/// Wakes the watchers that match each event after `position`, until publishing stops. The caller
+/// must read `position` before any watcher polls.
+pub(crate) async fn run_fanout(
+    fanout: &Fanout,
+    published: &PublishedState,
+    mut position: Revision,
+) {
+    let woken = metrics::counter!(WATCHERS_WOKEN);
+    let mut applied = published.applied();
+    loop {
+        applied.mark_unchanged();
+        let view = published.view();
+        woken.increment(fanout.advance(&view, position));
+        position = view.revision();
+        // Holding the view until the next write would pin the data that the write replaces.
+        drop(view);
+        if applied.changed().await.is_err() {
+            return;
         }
-        match notification {
-            // The events in between do not match this watcher, so skip them.
-            Poll::Ready(after) if self.caught_up => self.position = self.position.max(after),
-            Poll::Pending if self.caught_up => return Poll::Pending,
-            Poll::Ready(_) | Poll::Pending => {}
-        }
-        self.caught_up = false;
-        Poll::Ready(Ok(()))
-    }
-
-    pub(crate) fn take(&mut self, view: &View) -> Result<Vec<Arc<Event>>, WatchError> {
-        let result = view.events_after(self.position, self.subscription.filter(), EVENTS_MAX);
-        let page = result.map_err(|expired| WatchError::Expired { current: expired.current })?;
-        self.caught_up = !page.has_more;
-        self.position = self.position.max(page.position);
-        Ok(page.events)
-    }
-
-    pub(crate) fn position(&mut self) -> Revision {
-        if self.caught_up
-            && let Some(idle_revision) = self.subscription.idle_revision()
-        {
-            self.position = self.position.max(idle_revision);
-        }
-        self.position
     }
 }

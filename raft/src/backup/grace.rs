@@ -9,9 +9,8 @@ use boss_proto::{
     object::Resource,
     v1::{Object, Pod, PodSnapshot},
 };
+use boss_raft_state::State;
 use pbjson_types::Timestamp;
-
-use crate::state::State;
 
 /// The objects that would expire before `until_ms`, changed to expire at that time.
 pub(super) fn postpone_expiries(state: &State, until_ms: u64) -> Vec<Object> {

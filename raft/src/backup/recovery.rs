@@ -8,8 +8,7 @@ use boss_proto::{
     recovery::AWAITS_RECOVERY,
     v1::{Object, Pod},
 };
-
-use crate::state::State;
+use boss_raft_state::State;
 
 /// Returns the claims and the pods that can have a successor, each with the annotation.
 pub(super) fn mark_all(state: &State) -> Vec<Object> {

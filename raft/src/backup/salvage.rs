@@ -12,13 +12,13 @@ use boss_base::{
     clock::Clock,
     tasks::{Blocking, Tasks},
 };
+use boss_raft_state::{Position, State, apply};
 use openraft::{EntryPayload, RaftLogReader};
 
 use crate::{
     config::Limits,
     disk::DiskSpace,
     log::{self, Log},
-    state::{Position, State, apply},
     storage::{AppliedPosition, snapshot},
     types::{Entry, StoredMembership},
 };
@@ -120,7 +120,7 @@ mod tests {
     use crate::{
         backup::verify,
         log::Owner,
-        state::testing::*,
+        testing::*,
         types::{LogId, Proposal, TypeConfig},
     };
 

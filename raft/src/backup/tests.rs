@@ -3,11 +3,12 @@
 
 use boss_base::clock::SystemClock;
 use boss_proto::v1::{self, ControlPlaneSpec};
+use boss_raft_state::Outcome;
 
 use super::*;
 use crate::{
-    state::{Outcome, testing::*},
     storage::{OpenError, OpenOptions, StateMachine, StoreLimits},
+    testing::*,
 };
 
 fn member(id: u64) -> Member {
@@ -89,7 +90,7 @@ async fn restore_keeps_the_objects_and_starts_a_new_incarnation() {
     assert!(state.history().is_empty());
     // A watcher that saw later revisions of the previous incarnation gets an error.
     for seen in [before.revision(), Revision(before.revision().0 + 1_000_000)] {
-        let filter = crate::state::WatchFilter::in_kind(boss_proto::kind::Kind::Pod);
+        let filter = boss_raft_state::WatchFilter::in_kind(boss_proto::kind::Kind::Pod);
         assert!(state.events_after(seen, &filter, 10).is_err(), "{seen}");
     }
     assert_eq!(position.membership.membership().voter_ids().collect::<Vec<_>>(), [3]);
@@ -222,7 +223,7 @@ async fn a_restored_directory_cannot_be_opened_by_another_cluster() {
         server_id: ServerId(3),
         durable_log: tokio::sync::watch::Sender::new(None).subscribe(),
         tasks: tasks.clone(),
-        limits: crate::state::Limits::default(),
+        limits: boss_raft_state::Limits::default(),
         store: StoreLimits::default(),
         exporters: Vec::new(),
         store_kind: crate::config::Store::Sled,

@@ -9,8 +9,7 @@ use boss_proto::{
     pools::TEMPLATE_LABEL,
     v1::{Expiry, Object, Pod},
 };
-
-use crate::state::{State, pools};
+use boss_raft_state::{State, pools};
 
 /// How long the orphaned pods are kept. This matches the default time for which nodes keep pods
 /// that are missing from a restored backup.

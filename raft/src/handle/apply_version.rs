@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use boss_raft_state::ApplyVersion;
 use futures_util::future::join_all;
 
 use super::{DESCRIBE_TIMEOUT, Handle};
-use crate::{state::ApplyVersion, types::Member};
+use crate::types::Member;
 
 /// The initial polling interval. It is short because the members of a new cluster start at almost
 /// the same time.

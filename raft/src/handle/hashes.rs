@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use boss_proto::ids::ServerId;
+use boss_raft_state::Digest;
 use futures_util::future::join_all;
 
 use super::{Handle, ProposeError};
 use crate::{
     codec::log_id_from_proto,
     metric_definitions::{HASH_CHECKS, STATES_DIFFER},
-    state::Digest,
     storage::HashCheckpoint,
     types::{LogId, Member},
 };

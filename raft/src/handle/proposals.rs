@@ -11,6 +11,7 @@ use boss_proto::{
     limits::{PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_RESERVED},
     raft::v1::{Command, Operation, operation::Action},
 };
+use boss_raft_state::{ApplyVersion, Outcome};
 use metrics::Gauge;
 use openraft::{
     Instant, Raft, ServerState,
@@ -28,7 +29,6 @@ use crate::{
         PROPOSAL_SECONDS, PROPOSALS_COMMITTED, PROPOSALS_FAILED, PROPOSALS_IN_FLIGHT,
         PROPOSALS_REFUSED,
     },
-    state::{ApplyVersion, Outcome},
     storage::StateMachine,
     types::{Member, Proposal, TypeConfig},
 };

@@ -105,7 +105,7 @@ impl Handle {
             index: header.applied_index,
             revision: Revision(header.revision),
             incarnation: Incarnation(header.incarnation),
-            state_hash: crate::state::Digest::from_bytes(&header.hash)
+            state_hash: boss_raft_state::Digest::from_bytes(&header.hash)
                 .unwrap_or_default()
                 .to_string(),
             bytes: file.len(),

@@ -7,6 +7,7 @@ use boss_base::{
     stage_cpu::StageCpu,
     tasks::{OnExit, Tasks},
 };
+use boss_raft_state::{ApplyVersion, Limits, watch::Fanout};
 use futures_util::future::BoxFuture;
 use openraft::{Raft, SnapshotPolicy};
 use tokio::sync::watch;
@@ -28,10 +29,9 @@ use crate::{
     log::{self, Log, Owner},
     network::{LeaderContact, PeerDialer, Peers, known_members::KnownMembers},
     reads::{ReadRounds, Reads, SuspendDetector, VoteGuard},
-    state::{self, ApplyVersion},
     storage::{self, OpenError, OpenOptions, StateMachine, StoreLimits, start::StartedState},
     types::TypeConfig,
-    watch::Fanout,
+    watch::run_fanout,
 };
 
 /// The append timeout, as a multiple of the maximum election timeout. A peer that takes longer is
@@ -97,7 +97,7 @@ async fn start_in_task_group(
         server_id: config.server_id,
         durable_log: log.durable(),
         tasks: tasks.clone(),
-        limits: state::Limits::default(),
+        limits: Limits::default(),
         store: StoreLimits {
             spare_bytes: config.limits.disk_reserve_bytes,
             ..StoreLimits::default()
@@ -156,7 +156,7 @@ async fn start_in_task_group(
         contact: LeaderContact::new(Arc::clone(&clock)),
         reads,
         vote_guard,
-        fanout: Fanout::new(),
+        fanout: Fanout::default(),
         tasks,
         clock: Arc::clone(&clock),
     };
@@ -317,7 +317,7 @@ fn spawn_tasks(inner: &Inner, clock: Arc<dyn Clock>, config: &Config) {
     let stopping = inner.stopping.clone();
     let start_revision = watched.view().revision();
     inner.tasks.spawn("watch-fanout", OnExit::Log, async move {
-        let work = Box::pin(fanout.run(&watched, start_revision));
+        let work = Box::pin(run_fanout(&fanout, &watched, start_revision));
         stopping.run_until_cancelled(StageCpu::new("watch-fanout").measure_future(work)).await;
         fanout.close();
     });

@@ -1,12 +1,10 @@
 //! The status that a server reports about itself.
 
 use boss_proto::ids::{Revision, ServerId};
+use boss_raft_state::ApplyVersion;
 use openraft::{RaftMetrics, ServerState};
 
-use crate::{
-    state::ApplyVersion,
-    types::{LogId, Member, TypeConfig},
-};
+use crate::types::{LogId, Member, TypeConfig};
 
 /// The leadership as this server sees it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -8,12 +8,12 @@
 //! distance to the start of the batch distinguishes a torn write from corruption, because a batch
 //! starts only after the previous one was synced.
 
+use boss_base::bugs::{self, Bug};
 use boss_proto::limits::COMMAND_BYTES_MAX;
 use openraft::EntryPayload;
 use prost::Message;
 
 use crate::{
-    bugs::{self, Bug},
     codec::{self, BadMessage},
     types::{Entry, LogId, Payload, Proposal, SMALL_COMMAND_BYTES_MAX, Vote},
 };

@@ -13,7 +13,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use boss_base::{cached, clock::Clock};
+use boss_base::{
+    bugs::{self, Bug},
+    cached,
+    clock::Clock,
+};
 use futures_util::future::BoxFuture;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -24,7 +28,6 @@ use super::{
     segment::{self, Format, NewSegment, Owner, Segment},
 };
 use crate::{
-    bugs::{self, Bug},
     disk::{self, DiskSpace},
     failpoints::failpoint,
     metric_definitions::{LOG_BATCH_RECORDS, LOG_BYTES_WRITTEN, LOG_SYNC_SECONDS},

@@ -13,11 +13,12 @@ use boss_proto::{
     key::Key,
     v1::object::Body,
 };
+use boss_raft_state::View;
 use tokio::sync::watch;
 use tonic::{Status, metadata::AsciiMetadataValue};
 
 use super::metadata;
-use crate::{state::View, types::Address};
+use crate::types::Address;
 
 /// The known members, and whether this server is still one of them. Clones share the state.
 #[derive(Clone)]

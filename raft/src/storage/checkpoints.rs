@@ -6,12 +6,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use boss_raft_state::Digest;
 use openraft::EntryPayload;
 
-use crate::{
-    state::Digest,
-    types::{Entry, LogId},
-};
+use crate::types::{Entry, LogId};
 
 /// The interval between checkpoints, in entries. A checkpoint hashes only a few numbers, so it is
 /// nearly free.

@@ -1,8 +1,9 @@
 //! Packs rows into compressed chunks, in the order in which they were written. The value of a large
 //! row is split over consecutive chunks.
 
+use boss_raft_state::{record::SMALL_BYTES_MAX, rows::Row};
+
 use super::store::{RowReader, StoreError};
-use crate::state::{record::SMALL_BYTES_MAX, rows::Row};
 
 /// The target size of a chunk before compression. The store has an overhead per value, and holds
 /// several copies of each in memory while writing.

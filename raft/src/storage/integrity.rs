@@ -3,8 +3,7 @@
 use std::{collections::HashSet, ops::Range};
 
 use boss_proto::key::Key;
-
-use crate::state::{Digest, Record, Registry};
+use boss_raft_state::{Digest, Record, Registry};
 
 /// Finds an object, in the registry or the history, whose bytes no longer match its digest. The
 /// running hash cannot reveal this, because it was computed from the original bytes.

@@ -10,16 +10,14 @@ use std::{
     time::Duration,
 };
 
+use boss_raft_state::{Change, View};
 use tokio::{
     sync::{Notify, oneshot},
     time::Instant,
 };
 
 use super::meta::AppliedPosition;
-use crate::{
-    metric_definitions::STORE_OVERFLOWS,
-    state::{Change, View},
-};
+use crate::metric_definitions::STORE_OVERFLOWS;
 
 /// The memory overhead of a change, excluding the objects that it shares with the state.
 const CHANGE_BYTES: usize = 256;

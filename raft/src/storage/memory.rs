@@ -1,9 +1,9 @@
 //! An in-memory store for tests and simulations, with the same contract as the one on disk.
 
+use boss_raft_state::rows::Row;
 use bytes::Bytes;
 
 use super::store::{RowReader, Storage, StoreError, check_size};
-use crate::state::rows::Row;
 
 /// The number of rows after which a new volume starts.
 const VOLUME_ROWS: usize = 100;

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use boss_proto::{ids::ClusterId, raft::v1};
+use boss_raft_state::{ApplyVersion, Registry, rows};
 use prost::Message;
 
 use crate::{
     codec,
-    state::{ApplyVersion, Registry, rows},
     types::{LogId, SnapshotMeta, StoredMembership},
 };
 

@@ -9,6 +9,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use boss_proto::ids::{Incarnation, Revision};
+use boss_raft_state::{ApplyVersion, View};
 use tokio::sync::watch;
 
 use super::{
@@ -18,10 +19,7 @@ use super::{
     meta::AppliedPosition,
     snapshot::{PartialTransfer, SnapshotDir, SnapshotFile, SnapshotReceiver},
 };
-use crate::{
-    state::{ApplyVersion, View},
-    types::LogId,
-};
+use crate::types::LogId;
 
 /// The position up to which this server has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -11,10 +11,11 @@ use std::{
 
 use boss_base::files;
 use boss_proto::ids::ClusterId;
+use boss_raft_state::Limits;
 use openraft::storage::RaftLogStorage;
 
 use super::snapshot::{self, SnapshotDir, SnapshotFile};
-use crate::{failpoints::failpoint, log::Log, state::Limits, types::LogId};
+use crate::{failpoints::failpoint, log::Log, types::LogId};
 
 /// The marker file in the data directory. It holds the snapshot's name, a newline, and the reason.
 const MARKER_FILE: &str = "replace-state";

@@ -11,6 +11,10 @@ use std::{
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::ids::{ClusterId, ServerId};
+use boss_raft_state::{
+    ApplyVersion, Limits, State,
+    rows::{BadRows, changelog},
+};
 use rustix::io::Errno;
 use tokio::sync::watch;
 
@@ -30,10 +34,6 @@ use crate::{
     disk,
     export::{Exporter, durable_and_exported},
     log::can_contain,
-    state::{
-        ApplyVersion, Limits, State,
-        rows::{BadRows, changelog},
-    },
     types::LogId,
 };
 

@@ -13,6 +13,7 @@ use std::{
 };
 
 use boss_base::files;
+use boss_raft_state::rows::Row;
 use bytes::Bytes;
 use sled::{Batch, Db, IVec};
 
@@ -20,7 +21,6 @@ use super::{
     chunk::{Packer, Unpacker},
     store::{RowReader, Storage, StoreError, check_size},
 };
-use crate::state::rows::Row;
 
 /// The key of the metadata; chunk keys have a different first byte. The metadata in the newest
 /// volume applies.

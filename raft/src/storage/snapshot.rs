@@ -9,7 +9,7 @@ mod receive;
 
 use std::io;
 
-use crate::state::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 
 pub(crate) use self::directory::SnapshotDir;
 pub(crate) use self::format::{read, read_any, read_meta, write};
@@ -67,8 +67,8 @@ impl From<super::meta::BadMeta> for BadSnapshot {
     }
 }
 
-impl From<crate::state::rows::BadRows> for BadSnapshot {
-    fn from(error: crate::state::rows::BadRows) -> Self {
+impl From<boss_raft_state::rows::BadRows> for BadSnapshot {
+    fn from(error: boss_raft_state::rows::BadRows) -> Self {
         Self::Damaged(error.to_string())
     }
 }
@@ -77,7 +77,7 @@ impl From<crate::state::rows::BadRows> for BadSnapshot {
 pub(crate) fn describe(
     path: &std::path::Path,
     cluster_id: &boss_proto::ids::ClusterId,
-) -> Result<crate::state::rows::Header, BadSnapshot> {
+) -> Result<boss_raft_state::rows::Header, BadSnapshot> {
     Ok(read_meta(path, cluster_id)?.header()?.clone())
 }
 

@@ -16,6 +16,9 @@ use boss_base::{
     tasks::{Tasks, hand_off_if},
 };
 use boss_proto::ids::ClusterId;
+use boss_raft_state::{
+    Change, Limits, Outcome, Position, State, View, apply_next, rows::changelog,
+};
 use futures_util::{Stream, StreamExt};
 use openraft::{
     EntryPayload, OptionalSend,
@@ -38,7 +41,6 @@ use crate::{
     export::{self, AppliedChanges, Exporter, LoggedCommand, position},
     failpoints::failpoint,
     metric_definitions,
-    state::{Change, Limits, Outcome, Position, State, View, apply_next, rows::changelog},
     types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig},
 };
 

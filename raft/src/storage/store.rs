@@ -4,9 +4,8 @@
 use std::io;
 
 use boss_proto::limits::LARGE_OBJECT_BYTES_MAX;
+use boss_raft_state::rows::Row;
 use bytes::Bytes;
-
-use crate::state::rows::Row;
 
 /// The maximum size of a row: one object plus some overhead.
 pub const ROW_BYTES_MAX: usize = LARGE_OBJECT_BYTES_MAX + 8 * 1024;

@@ -5,4 +5,5 @@
 mod corruption;
 mod crash;
 mod harness;
+mod processes;
 mod starts;

@@ -9,6 +9,10 @@ mod volumes;
 use std::time::Duration;
 
 use boss_proto::ids::ClusterId;
+use boss_raft_state::{
+    Change,
+    rows::{Row, changelog},
+};
 use prost::Message;
 use tokio::{runtime::Handle, sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -25,10 +29,6 @@ use crate::{
     failpoints::failpoint,
     log::can_contain,
     metric_definitions::{STORE_FAILURES, STORE_INDEX, STORE_REWRITES, STORE_WRITES},
-    state::{
-        Change,
-        rows::{Row, changelog},
-    },
     types::LogId,
 };
 

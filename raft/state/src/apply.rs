@@ -45,7 +45,7 @@ pub fn apply(state: &mut State, position: Position, command: &Command) -> Applie
 }
 
 /// Like `apply`, but appends the changes to those of earlier commands.
-pub(crate) fn apply_next(
+pub fn apply_next(
     state: &mut State,
     position: Position,
     command: &Command,
@@ -281,4 +281,4 @@ fn record_effect(
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -167,7 +167,9 @@ fn check_leader(operation: &Operation, position: Position) -> DecideResult<()> {
     }
 }
 
-pub(super) fn key_of(operation: &Operation) -> DecideResult<Key> {
+/// The key of the object that an operation acts on. A transaction has none, and is rejected like an
+/// invalid key.
+pub fn key_of(operation: &Operation) -> DecideResult<Key> {
     let key_of_object =
         |object: &Option<v1::Object>| object.as_ref().and_then(v1::Object::key).map(Key::checked);
     let parse_key = |key: &Option<v1::ObjectKey>| key.as_ref().map(Key::try_from);

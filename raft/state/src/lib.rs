@@ -1,8 +1,17 @@
 //! The replicated registry as a pure state machine: it takes commands and returns outcomes, changes
 //! and events. No I/O and no clock: every decision depends only on the state and the command.
+//! Admission and the scheduler share its RBAC, quota and feasibility rules. It must not depend on
+//! openraft, sled, an async runtime or the network.
+
+#![warn(missing_docs)]
+
+// The fixtures use the same paths here as in `boss-raft`.
+#[cfg(test)]
+extern crate self as boss_raft_state;
 
 pub mod annotations;
 pub mod apply;
+mod bugs;
 pub mod catalog;
 mod claims;
 mod clock_hand;
@@ -16,6 +25,8 @@ pub mod historical;
 pub mod history;
 mod indexes;
 mod limits;
+#[cfg(test)]
+mod model;
 mod nodes;
 mod objects;
 pub mod outcome;
@@ -34,12 +45,13 @@ mod select;
 mod services;
 pub mod summary;
 #[cfg(test)]
-pub(crate) mod testing;
+#[path = "../tests/fixtures/cluster.rs"]
+mod testing;
 mod version;
+pub mod watch;
 
-pub(crate) use apply::apply_next;
-pub use apply::{Applied, apply, preview};
-pub use decide::qos::class_of as qos_class_of;
+pub use apply::{Applied, apply, apply_next, preview};
+pub use decide::{key_of, qos::class_of as qos_class_of};
 pub use digest::Digest;
 pub use historical::HistoricalReadError;
 pub use history::{Event, EventId, EventKind, Expired, History, HistoryPage, WatchFilter};

@@ -20,7 +20,7 @@ use super::{digest::Digest, summary::PodSummary};
 
 /// Objects above this size count as large. Before apply version 9 no object could exceed it, even
 /// when marked for deletion.
-pub(crate) const SMALL_BYTES_MAX: usize = OBJECT_BYTES_MAX + 8 * 1024;
+pub const SMALL_BYTES_MAX: usize = OBJECT_BYTES_MAX + 8 * 1024;
 
 /// The only annotation of a trimmed object. It is not a valid key, so no other object has it.
 const TRIMMED: &str = "(trimmed)";
@@ -370,7 +370,9 @@ impl Record {
 }
 
 /// Whether any field of the object may be a slice of a shared buffer.
-pub(crate) fn may_share_buffer(object: &v1::Object) -> bool {
+#[must_use]
+#[inline]
+pub fn may_share_buffer(object: &v1::Object) -> bool {
     match &object.body {
         Some(Body::ConfigMap(map)) => !map.binary_data.is_empty(),
         Some(

@@ -69,7 +69,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::state::{
+    use crate::{
         outcome::Outcome,
         testing::{Cluster, admin, create, meta, update},
     };

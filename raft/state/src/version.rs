@@ -172,12 +172,14 @@ impl ApplyVersion {
 
     /// Converts the stored and transmitted number. Servers older than apply versions send 0.
     #[must_use]
+    #[inline]
     pub const fn from_number(number: u32) -> Self {
         if number == 0 { Self::FIRST } else { Self(number) }
     }
 
     /// The stored and transmitted number.
     #[must_use]
+    #[inline]
     pub const fn number(self) -> u32 {
         self.0
     }

@@ -9,7 +9,8 @@ use std::{
 };
 
 use boss_proto::ids::{Revision, ServerId};
-use boss_raft::{HashCheck, ReadError, Verdict, state::View};
+use boss_raft::{HashCheck, ReadError, Verdict};
+use boss_raft_state::View;
 
 use crate::{
     flip::label_namespace,

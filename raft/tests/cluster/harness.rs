@@ -23,12 +23,10 @@ use boss_proto::{
     v1,
 };
 use boss_raft::{
-    ApplyVersion, Config, ElectionProfile, Handle, Leadership, Member, PeerDialer, ProposeError,
-    ReadError, ReadMode,
-    config::Limits,
-    server_uri,
-    state::{Outcome, View},
+    Config, ElectionProfile, Handle, Leadership, Member, PeerDialer, ProposeError, ReadError,
+    ReadMode, config::Limits, server_uri,
 };
+use boss_raft_state::{ApplyVersion, Outcome, View};
 use futures_util::TryStreamExt;
 use tempfile::TempDir;
 use tokio::{runtime::Runtime, sync::watch};
@@ -415,7 +413,7 @@ pub(crate) async fn create_with(
             Outcome::Written { revision, .. } => return Ok(revision),
             Outcome::Readmit => {}
             // An earlier attempt succeeded, but its response was lost.
-            Outcome::Rejected(boss_raft::state::Rejection::AlreadyExists { current }) => {
+            Outcome::Rejected(boss_raft_state::Rejection::AlreadyExists { current }) => {
                 return Ok(current);
             }
             other => panic!("apply rejected {name}: {other:?}"),

@@ -24,9 +24,9 @@ use boss_proto::{
     raft::v1::{DescribeRequest, peer_client::PeerClient},
 };
 use boss_raft::{
-    ElectionProfile, InitializeError, PeerDialer, ProposeError, WatchFilter, Watcher,
-    config::Limits, server_uri,
+    ElectionProfile, InitializeError, PeerDialer, ProposeError, Watcher, config::Limits, server_uri,
 };
+use boss_raft_state::WatchFilter;
 use harness::{Cluster, cluster_id, create, eventually, namespace_names};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

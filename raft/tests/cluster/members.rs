@@ -7,10 +7,8 @@ use boss_proto::{
     raft::v1::Operation,
     v1::{ControlPlane, ControlPlaneSpec, ObjectMeta},
 };
-use boss_raft::{
-    ChangeError, Handle, Member, MemberRefresh, TransferError,
-    state::{Outcome, Rejection},
-};
+use boss_raft::{ChangeError, Handle, Member, MemberRefresh, TransferError};
+use boss_raft_state::{Outcome, Rejection};
 
 use super::{
     enable_frequent_compaction,

@@ -9,10 +9,8 @@ use std::{path::PathBuf, process::Command, sync::Arc};
 
 use boss_base::{clock::SystemClock, tasks::Tasks};
 use boss_proto::{ids::ServerId, key::Key, kind::Kind, object::Resource, v1::ConfigMap};
-use boss_raft::{
-    ApplyVersion,
-    backup::{self, Restore},
-};
+use boss_raft::backup::{self, Restore};
+use boss_raft_state::ApplyVersion;
 
 use crate::harness::{Cluster, eventually};
 

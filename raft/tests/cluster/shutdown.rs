@@ -5,13 +5,12 @@ use std::sync::Arc;
 use boss_base::{clock::SystemClock, tasks::Tasks};
 use boss_proto::ids::ServerId;
 use boss_raft::{
-    ApplyVersion,
     config::Store,
     disk::DiskSpace,
     log::{Log, Options, Owner},
-    state::Limits,
     storage::{OpenOptions, StateMachine, StoreLimits},
 };
+use boss_raft_state::{ApplyVersion, Limits};
 
 use crate::harness::{Cluster, TIMEOUT, cluster_id, eventually};
 

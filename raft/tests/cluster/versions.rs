@@ -8,7 +8,8 @@ use boss_proto::{
     ids::ServerId,
     raft::v1::{self, Command, peer_client::PeerClient},
 };
-use boss_raft::{ApplyVersion, ChangeError, Config, PeerDialer, StartError, Verdict, server_uri};
+use boss_raft::{ChangeError, Config, PeerDialer, StartError, Verdict, server_uri};
+use boss_raft_state::ApplyVersion;
 use prost::Message;
 
 use crate::{

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use boss_raft::{
-    state::rows::Row,
-    storage::{MemoryStorage, ROW_BYTES_MAX, SledStorage, Storage, StoreError},
-};
+use boss_raft::storage::{MemoryStorage, ROW_BYTES_MAX, SledStorage, Storage, StoreError};
+use boss_raft_state::rows::Row;
 use bytes::Bytes;
 
 fn row(key: &str, value: Option<&str>) -> Row {

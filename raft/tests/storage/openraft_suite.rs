@@ -7,10 +7,10 @@ use boss_proto::ids::ServerId;
 use boss_raft::{
     disk::DiskSpace,
     log::{Log, MemoryLog, Options, Owner},
-    state,
     storage::{OpenOptions, StateMachine},
     types::{LogId, TypeConfig},
 };
+use boss_raft_state::Limits;
 use openraft::{
     StorageError,
     testing::log::{StoreBuilder, Suite},
@@ -39,7 +39,7 @@ impl Guard {
             store: boss_raft::storage::StoreLimits::default(),
             exporters: Vec::new(),
             store_kind: boss_raft::config::Store::Sled,
-            limits: state::Limits::default(),
+            limits: Limits::default(),
         };
         StateMachine::open(options).await.unwrap().0
     }

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
+use boss_raft_state::rows::Row;
 use tempfile::TempDir;
 
 use super::*;
-use crate::state::rows::Row;
 
 fn row(value: &str) -> Row {
     Row { key: b"1k".to_vec(), value: Some(bytes::Bytes::copy_from_slice(value.as_bytes())) }

@@ -10,15 +10,14 @@ use std::{
     },
 };
 
-use boss_base::{files, tasks::Blocking};
+use boss_base::{
+    bugs::{self, Bug},
+    files,
+    tasks::Blocking,
+};
 
 use super::SnapshotFile;
-use crate::{
-    bugs::{self, Bug},
-    disk,
-    failpoints::failpoint,
-    types::LogId,
-};
+use crate::{disk, failpoints::failpoint, types::LogId};
 
 /// The number of retained snapshots: the newest, and one more in case it is being transferred or
 /// the newest is unreadable. The older one is deleted once the log is purged beyond it; open files

@@ -12,12 +12,10 @@ use std::{
 
 use boss_base::{files::AsyncFile, tasks::Blocking};
 use boss_proto::ids::ClusterId;
+use boss_raft_state::{Limits, State};
 
 use super::{BadSnapshot, format};
-use crate::{
-    state::{Limits, State},
-    storage::meta::AppliedPosition,
-};
+use crate::storage::meta::AppliedPosition;
 
 /// A complete snapshot on disk.
 #[derive(Debug, Clone)]

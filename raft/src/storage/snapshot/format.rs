@@ -8,6 +8,10 @@ use std::{
 };
 
 use boss_proto::ids::ClusterId;
+use boss_raft_state::{
+    Limits, Registry, State,
+    rows::{self, BadRows, CHANGELOG_SINCE, Loader, Row, changelog},
+};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use zstd::bulk::Compressor;
@@ -15,10 +19,6 @@ use zstd::bulk::Compressor;
 use super::BadSnapshot;
 use crate::{
     failpoints::failpoint,
-    state::{
-        Limits, Registry, State,
-        rows::{self, BadRows, CHANGELOG_SINCE, Loader, Row, changelog},
-    },
     storage::{
         ROW_BYTES_MAX,
         meta::{AppliedPosition, Meta},

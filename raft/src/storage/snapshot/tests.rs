@@ -2,14 +2,12 @@
 //! same state.
 
 use boss_proto::ids::ClusterId;
+use boss_raft_state::{ApplyVersion, Limits};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::{BadSnapshot, read, write};
-use crate::{
-    state::{ApplyVersion, Limits, testing::*},
-    storage::meta::AppliedPosition,
-};
+use crate::{storage::meta::AppliedPosition, testing::*};
 
 struct Fixture {
     directory: TempDir,
@@ -82,7 +80,9 @@ proptest! {
 /// Such a state may be sent to a server whose build knows no newer format.
 #[test]
 fn a_state_of_the_first_apply_version_uses_the_old_format_and_is_verified_by_its_hash() {
-    use crate::{state::rows, storage::meta::Meta};
+    use boss_raft_state::rows;
+
+    use crate::storage::meta::Meta;
     let cluster = Cluster::with_version(ApplyVersion::FIRST, Limits::default());
     let mut meta = Meta::new(&ClusterId::from("c1"), &AppliedPosition::default(), &cluster.state);
     assert_eq!(meta.format, 2);
@@ -147,10 +147,9 @@ fn a_snapshot_with_a_newer_apply_version_is_rejected_but_not_as_corrupt() {
 
 #[test]
 fn a_snapshot_with_an_unknown_format_is_rejected() {
-    use crate::{
-        state::rows,
-        storage::meta::{FORMAT, Meta},
-    };
+    use boss_raft_state::rows;
+
+    use crate::storage::meta::{FORMAT, Meta};
     let fixture = fixture();
     let path = fixture.directory.path().join("other");
     let check = |format: u32| {

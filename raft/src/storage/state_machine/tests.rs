@@ -11,6 +11,7 @@ use boss_proto::{
     ids::{ClusterId, Revision, ServerId},
     raft::v1::Command,
 };
+use boss_raft_state::{Limits, WatchFilter, rows::Row};
 use futures_util::stream;
 use openraft::{
     EntryPayload,
@@ -23,15 +24,13 @@ use tokio::sync::watch;
 use super::StateMachine;
 use crate::{
     export::Exporter,
-    state::{
-        Limits, WatchFilter,
-        apply::tests::{Run, small_limits, step},
-        rows::Row,
-        testing::*,
-    },
     storage::{
         OpenError, OpenOptions, PublishedState, SledGenerations, SledStorage, SnapshotFile,
         Storage, StoreLimits,
+    },
+    testing::{
+        steps::{Run, small_limits, step},
+        *,
     },
     types::{Entry, LogId, Proposal, SnapshotMeta},
 };
@@ -630,6 +629,6 @@ async fn a_store_of_a_newer_format_is_refused_and_kept() {
         server.try_start().await.err(),
         Some(OpenError::NewerFormat { found: 99, .. })
     ));
-    change_format(&server, crate::state::rows::FORMAT);
+    change_format(&server, boss_raft_state::rows::FORMAT);
     server.start().await.assert_matches(&cluster);
 }

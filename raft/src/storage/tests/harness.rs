@@ -10,6 +10,7 @@ use boss_proto::{
     ids::{ClusterId, ServerId},
     raft::v1::Command,
 };
+use boss_raft_state::{Digest, Limits, Position, State, apply};
 use futures_util::stream;
 use openraft::{
     EntryPayload, RaftLogReader,
@@ -26,7 +27,7 @@ use crate::{
     disk::DiskSpace,
     handle::StartError,
     log::{self, Log, Owner},
-    state::{Digest, Limits, Position, State, apply, testing::*},
+    testing::*,
     types::{Entry, LogId, Proposal, TypeConfig},
 };
 

@@ -4,6 +4,10 @@
 use std::{fs, path::Path};
 
 use boss_proto::raft::v1::Command;
+use boss_raft_state::{
+    Position, State, apply,
+    rows::{header, rows},
+};
 use bytes::{BufMut, BytesMut};
 use proptest::{
     collection::vec,
@@ -12,13 +16,9 @@ use proptest::{
 };
 use prost::Message;
 
-use super::{Run, small_limits, step};
 use crate::{
     failpoints::{child_dir, run_child},
-    state::{
-        Position, State, apply,
-        rows::{header, rows},
-    },
+    testing::steps::{Run, small_limits, step},
 };
 
 /// The number of histories, each replayed in its own process.
@@ -67,7 +67,7 @@ fn the_same_commands_in_another_process_give_the_same_bytes_and_hash() {
         let commands: Vec<u8> =
             run.cluster.log.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
         fs::write(dir.path().join("commands"), commands).unwrap();
-        run_child("state::apply::tests::processes::child_replay", dir.path());
+        run_child("storage::tests::processes::child_replay", dir.path());
         let child_bytes = fs::read(dir.path().join("bytes")).unwrap();
         assert!(child_bytes == serialize(&run.cluster.state), "the states differ after {steps:?}");
     }

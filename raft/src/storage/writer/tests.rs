@@ -11,16 +11,15 @@ use std::{
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::v1::ConfigMap;
+use boss_raft_state::{Position, State, apply, rows::changelog};
 use bytes::Bytes;
 
 use super::*;
 use crate::{
-    state::{
-        Position, State, apply, apply::tests::small_limits as bounds, rows::changelog, testing::*,
-    },
     storage::{
         MemoryStorage, mailbox::QUEUED_BATCHES_MAX, meta::AppliedPosition, store::RowReader,
     },
+    testing::{steps::small_limits as bounds, *},
 };
 
 /// The simulated disk: the current generation, the injected faults, and counters.

@@ -4,162 +4,25 @@ mod default_account;
 mod encoded_pods;
 mod large;
 mod params;
-mod processes;
 mod versions;
 
 use boss_proto::{
     ids::Revision,
-    key::Key,
     kind::Kind,
-    raft::v1::{Delete, Operation, Read, Txn, operation::Action},
-    v1::{self, Compare, ConfigMap, compare::Condition},
+    raft::v1::Operation,
+    v1::{self, ConfigMap},
 };
 use proptest::{collection::vec, prelude::*, sample::Index};
 
 use crate::{
+    Change, EventKind, Limits, Outcome, Position, State, WatchFilter, apply,
     bugs::{Bug, with},
-    state::{
-        Change, EventKind, Limits, Outcome, Position, State, View, WatchFilter, apply,
-        rows::{Loader, Row, changelog, header, rows},
-        testing::*,
+    rows::{Loader, Row, changelog, header, rows},
+    testing::{
+        steps::{Run, Step, small_limits, step},
+        *,
     },
 };
-
-/// One step of a random history over a few names.
-#[derive(Debug, Clone)]
-pub(crate) enum Step {
-    Create(u8),
-    Label(u8, u8),
-    Bind(u8),
-    Delete(u8, bool),
-    Role(u8),
-    Txn(u8, u8),
-    Repeat,
-    Wait(u16),
-}
-
-pub(crate) fn step() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        (0..6u8).prop_map(Step::Create),
-        (0..6u8, 0..3u8).prop_map(|(name, value)| Step::Label(name, value)),
-        (0..6u8).prop_map(Step::Bind),
-        (0..6u8, any::<bool>()).prop_map(|(name, proven)| Step::Delete(name, proven)),
-        (0..2u8).prop_map(Step::Role),
-        (0..6u8, 0..6u8).prop_map(|(first, second)| Step::Txn(first, second)),
-        Just(Step::Repeat),
-        (0..2_000u16).prop_map(Step::Wait),
-    ]
-}
-
-pub(crate) fn small_limits() -> Limits {
-    Limits {
-        history_events_max: 20,
-        requests_max: 6,
-        request_age_max_ms: 3_000,
-        history_age_max_ms: 20_000,
-        ..Limits::default()
-    }
-}
-
-/// A run of steps, with the outcome and the view after each entry.
-pub(crate) struct Run {
-    pub(crate) cluster: Cluster,
-    last: Option<Operation>,
-    outcomes: Vec<Outcome>,
-    pub(crate) views: Vec<View>,
-}
-
-impl Run {
-    pub(crate) fn from_steps(steps: &[Step], limits: Limits) -> Self {
-        let cluster = Cluster::with_limits(limits);
-        let views = vec![cluster.state.view()];
-        let mut run = Self { cluster, last: None, outcomes: Vec::new(), views };
-        for (number, step) in steps.iter().enumerate() {
-            run.step(number, step);
-        }
-        run
-    }
-
-    /// Continues this run with another state.
-    fn with_state(&self, state: State) -> Self {
-        let Cluster { index, now_ms, version, .. } = self.cluster;
-        let cluster = Cluster { state, log: Vec::new(), index, now_ms, version };
-        Self {
-            cluster,
-            last: self.last.clone(),
-            outcomes: self.outcomes.clone(),
-            views: Vec::new(),
-        }
-    }
-
-    fn step(&mut self, number: usize, step: &Step) {
-        let Some(mut operation) = self.operation(step) else { return };
-        if !matches!(step, Step::Repeat) {
-            operation.request_id =
-                request(self.cluster.state.revision().0, u8::try_from(number % 256).unwrap());
-        }
-        self.last = Some(operation.clone());
-        let outcome = self.cluster.apply(operation);
-        self.outcomes.push(outcome);
-        self.views.push(self.cluster.state.view());
-    }
-
-    fn operation(&mut self, step: &Step) -> Option<Operation> {
-        let name = |name: &u8| format!("p{name}");
-        Some(match step {
-            Step::Create(pod_name) => self.cluster.admit(admin(), create(pod(&name(pod_name)))),
-            Step::Label(pod_name, value) => {
-                let mut object = self.cluster.state.get(&key(&name(pod_name)))?.object.clone();
-                object.metadata_mut()?.labels.insert("v".to_owned(), value.to_string());
-                self.cluster.admit(admin(), update(object))
-            }
-            Step::Bind(pod_name) => self.cluster.admit(servers(), bind(&name(pod_name), "n1")),
-            Step::Delete(pod_name, proven) => {
-                let key = Some(key(&name(pod_name)).to_proto());
-                let action =
-                    Action::Delete(Delete { key, absence_proven: *proven, ..Delete::default() });
-                let mut operation =
-                    self.cluster.admit(if *proven { agent() } else { admin() }, action);
-                operation.preconditions = uid_precondition(&format!("uid-default-p{pod_name}"));
-                operation
-            }
-            Step::Role(number) => {
-                let key = Key::cluster(Kind::ClusterRoleBinding, format!("b{number}"));
-                match self.cluster.state.get(&key) {
-                    Some(_) => self.cluster.admit(servers(), delete(&key)),
-                    None => self.cluster.admit(servers(), create(binding(&key.name, "others"))),
-                }
-            }
-            Step::Txn(first, second) => {
-                let first = name(first);
-                let second = name(second);
-                let compare = Compare {
-                    key: Some(key(&first).to_proto()),
-                    condition: Some(Condition::Exists(true)),
-                };
-                let inner =
-                    |action| Operation { caller: None, ..self.cluster.admit(admin(), action) };
-                let read = Action::Read(Read { key: Some(key(&second).to_proto()) });
-                let txn = Txn {
-                    compare: vec![compare],
-                    success: [delete(&key(&first)), create(pod(&second))].map(inner).to_vec(),
-                    failure: [create(pod(&first)), read].map(inner).to_vec(),
-                    is_fork: false,
-                };
-                Operation {
-                    caller: Some(admin()),
-                    action: Some(Action::Txn(txn)),
-                    ..Operation::default()
-                }
-            }
-            Step::Repeat => self.last.clone()?,
-            Step::Wait(millis) => {
-                self.cluster.now_ms += u64::from(*millis);
-                return None;
-            }
-        })
-    }
-}
 
 /// Loads a state from its changelog rows, which are given newest first.
 fn load_changelog(state: &State, rows: impl Iterator<Item = Row>) -> State {

@@ -7,7 +7,7 @@ use boss_proto::{
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::state::{
+use crate::{
     Outcome, Rejection,
     rows::{Loader, header, rows},
     testing::{Cluster, admin, create, delete, meta, namespace, pod, servers, update},
@@ -74,7 +74,7 @@ fn a_transaction_with_a_revoked_credential_is_rejected_entirely() {
 #[test]
 fn a_retry_with_a_revoked_credential_does_not_return_the_original_outcome() {
     let mut cluster = Cluster::new();
-    let request_id = crate::state::testing::request(0, 1);
+    let request_id = crate::testing::request(0, 1);
     let first = Operation { request_id, ..cluster.admit(with_token("t1", 5), create(pod("x"))) };
     assert!(matches!(cluster.apply(first.clone()), Outcome::Written { .. }));
     cluster.must_write(admin(), create(token_revocation("t1")));

@@ -6,7 +6,7 @@ use boss_proto::{key::Key, kind::Kind, v1::ObjectReference};
 use super::{InvalidCredential, PresentedCredential, SANDBOX_KIND, Target};
 use crate::{
     bugs::{self, Bug},
-    state::registry::Registry,
+    registry::Registry,
 };
 
 impl Registry {
@@ -51,7 +51,7 @@ impl Registry {
 
     /// Whether the limit on revocations of this type is reached.
     #[must_use]
-    pub(in crate::state) fn revocations_are_full_for(&self, target: Target<'_>) -> bool {
+    pub(crate) fn revocations_are_full_for(&self, target: Target<'_>) -> bool {
         self.revocations().is_full_for(target)
     }
 }

@@ -12,7 +12,7 @@ use boss_proto::{
     v1::{Node, PodAffinityTerm},
 };
 
-use crate::state::{
+use crate::{
     feasible::{HOSTNAME_LABEL, matches_pod, required_anti_affinity, topology_domain},
     record::Record,
     registry::Registry,

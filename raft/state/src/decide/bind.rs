@@ -13,13 +13,12 @@ use super::{
     DecideResult, OperationContext, Verdict, anti_affinity, claims, fields, invalid, uid_mismatch,
 };
 use crate::{
+    annotations,
     bugs::{self, Bug},
-    state::{
-        annotations, feasible,
-        outcome::{Outcome, Rejection},
-        record::Record,
-        version::CORDON_TOLERATED,
-    },
+    feasible,
+    outcome::{Outcome, Rejection},
+    record::Record,
+    version::CORDON_TOLERATED,
 };
 
 pub(super) fn decide(context: &OperationContext<'_>, bind: &Bind) -> DecideResult<Verdict> {

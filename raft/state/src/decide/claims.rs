@@ -10,7 +10,7 @@ use boss_proto::{
 };
 
 use super::{DecideResult, OperationContext, bind::infeasible, invalid};
-use crate::state::{
+use crate::{
     feasible::{
         self,
         claims::{Claim, ClaimAvailability, requested_bytes},

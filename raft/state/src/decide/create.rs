@@ -10,14 +10,12 @@ use boss_proto::{
 
 use super::{DecideResult, OperationContext, PutKind, Verdict, fields, invalid, qos, replace};
 use crate::{
+    annotations,
     bugs::{self, Bug},
-    state::{
-        annotations,
-        outcome::{Outcome, Rejection},
-        rbac::SERVERS_GROUP,
-        registry::Registry,
-        version::SANDBOX_API,
-    },
+    outcome::{Outcome, Rejection},
+    rbac::SERVERS_GROUP,
+    registry::Registry,
+    version::SANDBOX_API,
 };
 
 pub(super) fn decide(context: &OperationContext<'_>, create: &Create) -> DecideResult<Verdict> {

@@ -9,7 +9,7 @@ use boss_proto::{
 };
 
 use super::{DecideResult, OperationContext, fields, forbidden, invalid};
-use crate::state::credentials::Target;
+use crate::credentials::Target;
 
 /// Checks the invariants that hold for every write of these kinds.
 pub(super) fn check(context: &OperationContext<'_>) -> DecideResult<()> {

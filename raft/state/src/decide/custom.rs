@@ -8,7 +8,7 @@ use boss_proto::{
 };
 
 use super::{DecideResult, forbidden, invalid};
-use crate::state::registry::Registry;
+use crate::registry::Registry;
 
 /// Checks that a new object has a definition that is not being deleted.
 pub(super) fn check_definition(registry: &Registry, kind: Kind) -> DecideResult<()> {

@@ -13,7 +13,7 @@ use boss_proto::{
 };
 
 use super::{DecideResult, OperationContext, Verdict, failure, fields, forbidden, invalid};
-use crate::state::{
+use crate::{
     annotations, disruption, finalizers, outcome::Outcome, rbac::SERVERS_GROUP, record::Record,
     registry::Registry, version::ApplyVersion,
 };

@@ -7,7 +7,7 @@ use boss_proto::{
     v1::{Object, object::Body},
 };
 
-use crate::state::{
+use crate::{
     registry::Registry,
     version::{POD_LIFETIMES, QUEUES, SANDBOX_API},
 };

@@ -7,7 +7,7 @@ use boss_proto::{
 };
 use pbjson_types::Timestamp;
 
-use crate::state::annotations;
+use crate::annotations;
 
 /// Converts registry time to a timestamp.
 pub(super) fn timestamp(time_ms: u64) -> Timestamp {

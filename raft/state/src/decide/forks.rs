@@ -11,7 +11,7 @@ use boss_proto::{
 use prost::Message;
 
 use super::{DecideResult, invalid};
-use crate::state::{registry::Registry, version::SANDBOX_API};
+use crate::{registry::Registry, version::SANDBOX_API};
 
 /// Returns the transaction with complete pods. Other transactions are unchanged.
 pub(super) fn expand<'t>(registry: &Registry, txn: &'t Txn) -> DecideResult<Cow<'t, Txn>> {

@@ -13,7 +13,7 @@ use boss_proto::{
 };
 
 use super::OperationContext;
-use crate::state::{record::Record, version::ApplyVersion};
+use crate::{record::Record, version::ApplyVersion};
 
 /// Takes over what the leader has set in the status of a successor.
 pub(super) fn set_initial_status(

@@ -16,7 +16,7 @@ use super::{
     DecideResult, OperationContext, anti_affinity,
     bind::{check_fit, infeasible, write_binding},
 };
-use crate::state::{
+use crate::{
     feasible::{
         self,
         claims::{Claim, ClaimAvailability, requested_bytes},

@@ -19,14 +19,12 @@ use super::{
 };
 use crate::{
     bugs::{self, Bug},
-    state::{
-        outcome::{Outcome, Rejection},
-        pools,
-        rbac::Attributes,
-        record::Record,
-        registry::Registry,
-        requests::{EffectKind, RequestKey, RequestLookup},
-    },
+    outcome::{Outcome, Rejection},
+    pools,
+    rbac::Attributes,
+    record::Record,
+    registry::Registry,
+    requests::{EffectKind, RequestKey, RequestLookup},
 };
 
 pub(super) fn evaluate(

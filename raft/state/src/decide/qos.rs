@@ -6,7 +6,7 @@ use boss_proto::{
     v1::{Object, PodSpec, ResourceList, Resources, object::Body},
 };
 
-use crate::state::{registry::Registry, version::QOS_CLASSES};
+use crate::{registry::Registry, version::QOS_CLASSES};
 
 /// Sets `status.qosClass` on a pod. Other objects are unchanged.
 pub(super) fn set_class(registry: &Registry, object: &mut Object) {

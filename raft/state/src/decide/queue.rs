@@ -9,7 +9,7 @@ use boss_proto::{
 };
 
 use super::{DecideResult, OperationContext, fields};
-use crate::state::{
+use crate::{
     outcome::{Outcome, Rejection},
     quota::{QuotaForecast, QuotaResource},
     record::Record,

@@ -7,7 +7,7 @@ use super::{
     DecideResult, OperationContext, Verdict, invalid, moves,
     txn::{Plan, Step},
 };
-use crate::state::{rbac::SERVERS_GROUP, record::Record, version::POD_LIFETIMES};
+use crate::{rbac::SERVERS_GROUP, record::Record, version::POD_LIFETIMES};
 
 /// Whether a create is a replacement: it comes from a server, and its preconditions name the
 /// current stored pod.

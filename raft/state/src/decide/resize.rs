@@ -3,7 +3,7 @@
 use boss_proto::{key::Key, kind::Kind, object::Resource, resize, v1};
 
 use super::{DecideResult, OperationContext, invalid};
-use crate::state::{
+use crate::{
     feasible::{self, NodeUsage, Rejected},
     record::Record,
 };

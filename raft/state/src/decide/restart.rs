@@ -12,7 +12,7 @@ use boss_proto::{
 };
 
 use super::{DecideResult, OperationContext, anti_affinity, claims, fields, invalid};
-use crate::state::{
+use crate::{
     annotations, feasible,
     outcome::{Outcome, Rejection},
     record::Record,

@@ -6,7 +6,7 @@ use boss_proto::{
     v1::{Object, Pod, PodSpec, object::Body},
 };
 
-use crate::state::{
+use crate::{
     record::Record,
     registry::Registry,
     version::{ApplyVersion, SANDBOX_API},

@@ -16,7 +16,7 @@ use boss_proto::{
     v1::{self, RequestId},
 };
 
-use crate::state::{Limits, Outcome, Record, Rejection, annotations, testing::*};
+use crate::{Limits, Outcome, Record, Rejection, annotations, testing::*};
 
 fn rejection(outcome: Outcome) -> Rejection {
     match outcome {

@@ -20,7 +20,7 @@ use super::{
     DecideResult, OperationContext, Verdict, authorize_operation, control_plane, fields, forbidden,
     invalid, key_of, previous_effect,
 };
-use crate::state::{
+use crate::{
     history::EventKind,
     outcome::{Outcome, Rejection, TxnOpResult},
     quota,
@@ -32,15 +32,15 @@ use crate::state::{
 };
 
 /// A decided transaction, ready to be committed.
-pub(in crate::state) struct Plan {
-    pub(in crate::state) succeeded: bool,
+pub(crate) struct Plan {
+    pub(crate) succeeded: bool,
     /// One step for each operation of the chosen branch.
-    pub(in crate::state) steps: Vec<Step>,
+    pub(crate) steps: Vec<Step>,
     /// The key under which the transaction's request id is recorded.
-    pub(in crate::state) key: Key,
+    pub(crate) key: Key,
 }
 
-pub(in crate::state) enum Step {
+pub(crate) enum Step {
     /// Store the object.
     Put(Record, super::PutKind),
     /// Delete the object. The record is its final state.

@@ -14,7 +14,7 @@ use super::{
     DecideResult, OperationContext, PutKind, Verdict, custom, delete, failure, fields, hibernation,
     invalid, qos, restart, uid_mismatch,
 };
-use crate::state::{
+use crate::{
     annotations,
     feasible::{self, frees_cpu, is_halted},
     outcome::Outcome,

@@ -6,7 +6,7 @@ use boss_proto::{
 };
 
 use super::*;
-use crate::state::{
+use crate::{
     ApplyVersion, Outcome,
     testing::{
         Cluster, admin, bind, caller, create, delete, key, meta, node, pod, servers, update_status,

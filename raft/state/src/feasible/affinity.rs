@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use boss_proto::v1::{LabelSelector, Node, PodAffinityTerm, PodSpec};
 
 use super::selectors::requirement_matches;
-use crate::state::record::Record;
+use crate::record::Record;
 
 type Labels = BTreeMap<String, String>;
 

@@ -12,7 +12,7 @@ use boss_proto::{
 };
 
 use super::{Rejected, ports::Ports};
-use crate::state::version::{ApplyVersion, STOP_FREES_PORTS};
+use crate::version::{ApplyVersion, STOP_FREES_PORTS};
 
 /// Resource quantities as plain numbers, for summing over many pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

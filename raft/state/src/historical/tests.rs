@@ -6,10 +6,12 @@ use boss_proto::selector::Selector;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::state::{
+use crate::{
     Limits, View,
-    apply::tests::{Run, Step, small_limits, step},
-    testing::key,
+    testing::{
+        key,
+        steps::{Run, Step, small_limits, step},
+    },
 };
 
 fn select_all(kind: Kind) -> Selector {

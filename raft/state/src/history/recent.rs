@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{Event, EventId};
-use crate::state::queue::PersistentQueue;
+use crate::queue::PersistentQueue;
 
 /// The newest pod events, oldest first.
 #[derive(Debug, Clone, Default)]

@@ -20,12 +20,10 @@ use proptest_state_machine::StateMachineTest;
 
 use super::reference::{Model, ModelEvent, ModelResponse, QUOTA, Step, binding_key, limits};
 use crate::{
+    Event, Outcome, Position, Rejection, State, WatchFilter, apply,
     bugs::{Bug, except},
-    state::{
-        Event, Outcome, Position, Rejection, State, WatchFilter, apply,
-        rows::{Loader, header, rows},
-        testing::*,
-    },
+    rows::{Loader, header, rows},
+    testing::*,
     watch::{Cursor, Fanout, WatchError},
 };
 
@@ -419,7 +417,7 @@ impl StateMachineTest for RegistryTest {
     fn init_test(_: &Model) -> Machine {
         let cluster = set_up();
         let notified = cluster.state.revision();
-        let fanout = Fanout::new();
+        let fanout = Fanout::default();
         fanout.advance(&cluster.state.view(), notified);
         Machine { cluster, fanout, notified, watchers: Vec::new(), sent: Vec::new() }
     }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest_state_machine::ReferenceStateMachine;
 
 use super::machine::set_up;
-use crate::state::{EventKind, Limits};
+use crate::{EventKind, Limits};
 
 /// The ConfigMap quota of the namespace `small`.
 pub(super) const QUOTA: usize = 2;
@@ -150,7 +150,7 @@ impl Model {
     /// Creates a model of the registry as `set_up` leaves it.
     fn new() -> Self {
         let cluster = set_up();
-        let to_model_event = |event: &crate::state::Event| ModelEvent {
+        let to_model_event = |event: &crate::Event| ModelEvent {
             revision: event.revision.0,
             ordinal: event.ordinal,
             kind: event.kind,
@@ -434,7 +434,7 @@ impl Model {
 
 /// The key of a token's Revocation.
 pub(super) fn revocation_key(token: u8) -> Key {
-    crate::state::credentials::Target::Token(&format!("t{token}")).revocation_key()
+    crate::credentials::Target::Token(&format!("t{token}")).revocation_key()
 }
 
 impl ReferenceStateMachine for Model {

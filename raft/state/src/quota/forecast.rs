@@ -3,7 +3,7 @@
 use boss_proto::{queue, v1::Object};
 
 use super::{ObjectChange, QuotaLedger, extended, growth_of};
-use crate::state::{ApplyVersion, Record, Registry, Rejection};
+use crate::{ApplyVersion, Record, Registry, Rejection};
 
 /// A copy of the quota usage, to which planned admissions are added. Cheap to create.
 pub struct QuotaForecast {
@@ -32,11 +32,7 @@ impl QuotaForecast {
         pod.visit(|object| self.check_object(&pod.key.namespace, object))
     }
 
-    pub(in crate::state) fn check_object(
-        &self,
-        namespace: &str,
-        pod: &Object,
-    ) -> Result<(), Rejection> {
+    pub(crate) fn check_object(&self, namespace: &str, pod: &Object) -> Result<(), Rejection> {
         let Some(after) = self.admitted(namespace, pod) else { return Ok(()) };
         let change = ObjectChange { before: Some(pod), after: Some(&after), is_enforced: true };
         self.ledger.check(self.version, namespace, std::iter::once(change))

@@ -11,7 +11,7 @@ use boss_proto::{
 };
 
 use super::resources::{QuotaResource, Resource};
-use crate::state::feasible::{ResourceAmounts, frees_cpu};
+use crate::feasible::{ResourceAmounts, frees_cpu};
 
 /// The usage by resource. Each resource occurs once, and no amount is zero.
 pub(super) type Measure = Vec<(QuotaResource, u64)>;

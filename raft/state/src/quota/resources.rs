@@ -8,7 +8,7 @@ use boss_proto::{
     quantity::{BadQuantity, BitsPerSecond, Bytes, Devices, MilliCpu},
 };
 
-use crate::state::version::{ApplyVersion, STORAGE_AND_PORT_QUOTAS};
+use crate::version::{ApplyVersion, STORAGE_AND_PORT_QUOTAS};
 
 /// A resource that a quota can limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -10,7 +10,7 @@ use boss_proto::{
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::state::{
+use crate::{
     Limits, Outcome, State,
     rows::{Loader, header, rows},
     testing::*,

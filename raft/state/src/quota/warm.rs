@@ -4,7 +4,7 @@
 use boss_proto::{key::Key, kind::Kind, queue, v1::Object, warm};
 
 use super::{ObjectChange, measure};
-use crate::state::{Registry, Rejection, version::WARM_SANDBOXES};
+use crate::{Registry, Rejection, version::WARM_SANDBOXES};
 
 /// The ledger's name for the part of a namespace's usage that is warm. No namespace has this name.
 pub(super) fn account(namespace: &str) -> String {
@@ -35,7 +35,7 @@ impl ObjectChange<'_> {
 
 impl Registry {
     /// Whether the namespace allows warm sandboxes, or `None` at an apply version without the rule.
-    pub(in crate::state) fn allows_warm(&self, namespace: &str) -> Option<bool> {
+    pub(crate) fn allows_warm(&self, namespace: &str) -> Option<bool> {
         (self.apply_version() >= WARM_SANDBOXES).then(|| {
             let record = self.get(&Key::cluster(Kind::Namespace, namespace));
             match record.and_then(|record| record.metadata().annotations.get(warm::ANNOTATION)) {
@@ -46,7 +46,7 @@ impl Registry {
     }
 
     /// Rejects a new warm sandbox in a namespace that does not allow them.
-    pub(in crate::state) fn check_warm(
+    pub(crate) fn check_warm(
         &self,
         namespace: &str,
         change: ObjectChange<'_>,

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     bugs::{self, Bug},
-    state::record::Record,
+    record::Record,
 };
 
 /// A subject as bindings name it. A service account is represented by its username.

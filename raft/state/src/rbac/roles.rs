@@ -6,7 +6,7 @@ use boss_proto::{key::Key, kind::Kind, selector::LabelSelector, v1};
 use rpds::RedBlackTreeMapSync;
 
 use super::rules::Rule;
-use crate::state::record::Record;
+use crate::record::Record;
 
 /// All roles.
 #[derive(Debug, Clone, Default)]

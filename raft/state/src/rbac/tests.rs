@@ -6,7 +6,7 @@ mod properties;
 use boss_proto::{object::Resource, raft::v1::Caller, v1};
 
 use super::{Attributes, Rules, SERVERS_GROUP};
-use crate::state::record::Record;
+use crate::record::Record;
 
 fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()

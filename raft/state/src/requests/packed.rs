@@ -10,7 +10,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use uuid::Uuid;
 
 use super::{Effect, EffectKind, RequestKey, filter::Filter};
-use crate::state::digest::Digest;
+use crate::digest::Digest;
 
 /// The number of effects in a block.
 pub(super) const BLOCK_LEN: usize = 4_096;
@@ -253,7 +253,7 @@ impl Packed {
 /// Builds the packed table from effects that are read from disk in any order. They are packed as
 /// they arrive, because there are very many.
 #[derive(Debug, Default)]
-pub(in crate::state) struct PackedBuilder {
+pub(crate) struct PackedBuilder {
     blocks: Vec<Arc<Block>>,
     pending: Vec<(RequestKey, Effect)>,
     len: usize,
@@ -262,7 +262,7 @@ pub(in crate::state) struct PackedBuilder {
 
 impl PackedBuilder {
     /// Adds an effect.
-    pub(in crate::state) fn add(&mut self, key: RequestKey, effect: Effect) {
+    pub(crate) fn add(&mut self, key: RequestKey, effect: Effect) {
         self.digest = self.digest.plus(super::digest(key, &effect));
         self.len += 1;
         self.pending.push((key, effect));
@@ -272,7 +272,7 @@ impl PackedBuilder {
     }
 
     /// The effects' contribution to the state hash.
-    pub(in crate::state) fn digest(&self) -> Digest {
+    pub(crate) fn digest(&self) -> Digest {
         self.digest
     }
 

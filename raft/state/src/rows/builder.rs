@@ -7,7 +7,7 @@ use boss_proto::ids::{Incarnation, Revision};
 use prost::Message;
 
 use super::{BadRows, EffectRowRef, EpochRow, Header};
-use crate::state::{
+use crate::{
     digest::Digest,
     history::{Event, EventKind},
     limits::Limits,

@@ -18,7 +18,7 @@ use super::{
     builder::{StateBuilder, event_kind},
     epoch_row, event_id, event_key, object_row, prefix, request_key, request_row,
 };
-use crate::state::{
+use crate::{
     history::{Event, EventId, EventKind},
     limits::Limits,
     record::Record,

@@ -10,7 +10,7 @@ use super::{
     builder::{StateBuilder, event_kind},
     event_id, prefix,
 };
-use crate::state::{
+use crate::{
     history::{Event, EventId, EventKind},
     limits::Limits,
     record::Record,

@@ -6,9 +6,9 @@ use boss_proto::{object::Resource, v1};
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::state::{
+use crate::{
     Limits, State,
-    apply::tests::{Run, step},
+    testing::steps::{Run, step},
 };
 
 const NODES: usize = 100;

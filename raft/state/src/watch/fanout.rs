@@ -15,25 +15,22 @@ use boss_proto::{
     kind::Kind,
 };
 use futures_util::task::AtomicWaker;
-use metrics::Counter;
 
 use crate::{
+    Event, View, WatchFilter,
     bugs::{self, Bug},
-    metric_definitions::WATCHERS_WOKEN,
-    state::{Event, View, WatchFilter},
-    storage::PublishedState,
 };
 
 /// Wakes watchers. Clones share the subscriptions.
-#[derive(Clone)]
-pub(crate) struct Fanout(Arc<FanoutState>);
+#[derive(Clone, Default)]
+pub struct Fanout(Arc<FanoutState>);
 
+#[derive(Default)]
 struct FanoutState {
     index: Mutex<Index>,
     /// The revision up to which all matching watchers were woken.
     notified: AtomicU64,
     closed: AtomicBool,
-    woken: Counter,
 }
 
 #[derive(Default)]
@@ -95,55 +92,32 @@ pub(crate) struct Subscription {
 }
 
 impl Fanout {
-    pub(crate) fn new() -> Self {
-        let woken = metrics::counter!(WATCHERS_WOKEN);
-        let notified = AtomicU64::new(0);
-        let closed = AtomicBool::new(false);
-        Self(Arc::new(FanoutState { index: Mutex::default(), notified, closed, woken }))
-    }
-
-    /// Wakes the watchers that match each event after `position`, until publishing stops. The
-    /// caller must read `position` before any watcher polls.
-    pub(crate) async fn run(&self, published: &PublishedState, mut position: Revision) {
-        let mut applied = published.applied();
-        loop {
-            applied.mark_unchanged();
-            let view = published.view();
-            self.advance(&view, position);
-            position = view.revision();
-            // Holding the view until the next write would pin the data that the write replaces.
-            drop(view);
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Wakes the watchers for one view, the next one after `position`.
-    pub(crate) fn advance(&self, view: &View, position: Revision) {
-        self.notify(view, position);
+    /// Wakes the watchers for one view, the next one after `position`. Returns how often an event
+    /// matched a watcher.
+    pub fn advance(&self, view: &View, position: Revision) -> u64 {
+        let woken = self.notify(view, position);
         self.0.notified.store(view.revision().0, Ordering::Release);
+        woken
     }
 
     /// Wakes the watchers that match the events after `position`.
-    fn notify(&self, view: &View, position: Revision) {
+    fn notify(&self, view: &View, position: Revision) -> u64 {
         if view.revision() == position {
-            return;
+            return 0;
         }
         if position < view.history().floor() {
             // The events in between were evicted, so wake every watcher and let it find out whether
             // its watch has expired.
-            return self.wake_all();
+            self.wake_all();
+            return 0;
         }
         let index = self.index();
-        let woken =
-            view.history().all_after(position).map(|event| index.wake(event, position)).sum();
-        self.0.woken.increment(woken);
+        view.history().all_after(position).map(|event| index.wake(event, position)).sum()
     }
 
     /// Wakes every watcher. An idle watcher has missed nothing up to the notified revision, so it
     /// resumes from there, not from its last wake-up, which the history may have evicted.
-    pub(crate) fn wake_all(&self) {
+    pub fn wake_all(&self) {
         // Read this before the signals, as in `idle_revision`.
         let notified = Revision(self.0.notified.load(Ordering::Acquire));
         let index = self.index();
@@ -155,13 +129,9 @@ impl Fanout {
     }
 
     /// Ends every watch.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.0.closed.store(true, Ordering::Release);
         self.wake_all();
-    }
-
-    pub(crate) fn is_closed(&self) -> bool {
-        self.0.closed.load(Ordering::Acquire)
     }
 
     /// Registers a watcher. Its signal starts out set, so that it polls immediately.
@@ -274,7 +244,7 @@ impl Subscription {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.fanout.is_closed()
+        self.fanout.0.closed.load(Ordering::Acquire)
     }
 }
 

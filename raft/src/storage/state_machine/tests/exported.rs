@@ -3,13 +3,11 @@
 
 use std::sync::Mutex;
 
+use boss_raft_state::{Outcome, Position};
 use futures_util::future::BoxFuture;
 
 use super::*;
-use crate::{
-    export::LoggedCommand,
-    state::{Outcome, Position},
-};
+use crate::export::LoggedCommand;
 
 /// How long to wait when checking that something does not happen.
 const NEGATIVE_WAIT: Duration = Duration::from_millis(500);

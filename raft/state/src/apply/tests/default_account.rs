@@ -2,7 +2,7 @@
 
 use boss_proto::manifest;
 
-use crate::state::{
+use crate::{
     ApplyVersion, Outcome,
     testing::{Cluster, admin, caller, create},
 };

@@ -2,7 +2,7 @@
 
 use boss_proto::{ids::NodeName, kind::Kind};
 
-use crate::state::{Limits, State, WatchFilter, testing::*};
+use crate::{Limits, State, WatchFilter, testing::*};
 
 const DECODED_MAX: usize = 8;
 

@@ -14,7 +14,7 @@ use boss_proto::{
 };
 use proptest::prelude::*;
 
-use crate::state::{
+use crate::{
     ApplyVersion, Expired, HistoricalReadError, Limits, Outcome, Position, Rejection, State,
     WatchFilter, apply,
     rows::{self, Row, changelog},

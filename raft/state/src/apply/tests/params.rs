@@ -6,7 +6,7 @@ use boss_proto::{
     v1::{self, AdmissionPolicy, AdmissionPolicySpec, PolicyParams},
 };
 
-use crate::state::{
+use crate::{
     Limits, Outcome,
     rows::{Loader, header, rows},
     testing::*,

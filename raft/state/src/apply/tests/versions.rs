@@ -3,7 +3,7 @@
 use boss_proto::{kind::Kind, raft::v1::Command};
 
 use super::reload;
-use crate::state::{
+use crate::{
     ApplyVersion, Digest, Limits, Position, State, apply,
     testing::*,
     version::{COMMAND_TIMESTAMPS, INCREMENTAL_EVICTION},
@@ -51,7 +51,7 @@ fn expired_items_are_evicted_at_once_by_older_versions_and_incrementally_by_newe
 fn a_pod_that_tolerates_a_cordon_is_bound_to_a_cordoned_node_only_by_newer_versions() {
     use boss_proto::v1::{Toleration, object::Body};
 
-    use crate::state::{Outcome, feasible::UNSCHEDULABLE_TAINT, version::CORDON_TOLERATED};
+    use crate::{Outcome, feasible::UNSCHEDULABLE_TAINT, version::CORDON_TOLERATED};
 
     let older = ApplyVersion::from_number(CORDON_TOLERATED.number() - 1);
     for (version, key, is_bound) in [
@@ -113,10 +113,10 @@ fn the_first_version_has_the_hash_and_rows_of_builds_without_apply_versions() {
     let expected_hash = Digest::of(&[b"registry", &zero, &zero, &zero, &zero, &zero]);
     assert_eq!(State::default().hash(), expected_hash);
     let cluster = Cluster::with_version(ApplyVersion::FIRST, Limits::default());
-    let mut header = crate::state::rows::header(&cluster.state);
+    let mut header = crate::rows::header(&cluster.state);
     header.apply_version = 0;
-    let mut loader = crate::state::rows::Loader::new(&header, Limits::default()).unwrap();
-    for row in crate::state::rows::rows(&cluster.state) {
+    let mut loader = crate::rows::Loader::new(&header, Limits::default()).unwrap();
+    for row in crate::rows::rows(&cluster.state) {
         loader.row(&row.key, row.value.as_deref().unwrap()).unwrap();
     }
     let mut loaded = loader.finish().unwrap();
@@ -161,7 +161,7 @@ fn an_ingress_has_the_status_subresource_only_in_newer_versions() {
         v1::{Condition, Ingress, IngressStatus},
     };
 
-    use crate::state::{Outcome, version::INGRESS_AND_AUTOSCALER_STATUS as NEWER};
+    use crate::{Outcome, version::INGRESS_AND_AUTOSCALER_STATUS as NEWER};
 
     let metadata = pod("web").metadata().cloned();
     let bare = Ingress { metadata, ..Ingress::default() };

@@ -11,7 +11,7 @@ use boss_proto::{
     },
 };
 
-use crate::state::{
+use crate::{
     ApplyVersion, EventKind, Limits, Outcome, Rejection,
     testing::{
         Cluster, admin, agent, bind, create, delete, delete_with_proven_absence, key, meta, node,

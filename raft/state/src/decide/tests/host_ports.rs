@@ -3,7 +3,7 @@
 use boss_proto::features::Feature;
 
 use super::*;
-use crate::state::ApplyVersion;
+use crate::ApplyVersion;
 
 /// A cluster in which the stopped pod `old` requests port 80 of the only node.
 fn with_stopped_pod(version: ApplyVersion) -> (Cluster, Record) {

@@ -2,7 +2,7 @@
 
 use boss_proto::v1;
 
-use crate::state::{Limits, Outcome, testing::*, version::ApplyVersion};
+use crate::{Limits, Outcome, testing::*, version::ApplyVersion};
 
 fn map(value: &str, immutable: bool) -> v1::ConfigMap {
     let data = [("a".to_owned(), value.to_owned())].into();

@@ -62,7 +62,7 @@ fn only_a_pod_that_is_suspended_on_request_frees_cpu_in_quotas() {
 #[test]
 fn a_pod_names_its_infrastructure_failure_from_apply_version_9_on() {
     for (version, expected) in [(8, ""), (9, "NodeLost")] {
-        let version = crate::state::ApplyVersion::from_number(version);
+        let version = crate::ApplyVersion::from_number(version);
         let mut cluster = Cluster::with_version(version, Limits::default());
         let pod = cluster.bound_pod("a");
         let failure =

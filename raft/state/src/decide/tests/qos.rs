@@ -2,7 +2,7 @@
 
 use boss_proto::{manifest, v1};
 
-use crate::state::{Limits, record::Record, testing::*, version::ApplyVersion};
+use crate::{Limits, record::Record, testing::*, version::ApplyVersion};
 
 const CPU_AND_MEMORY_LIMITS: &str = "resources: {limits: {cpu: 1, memory: 1Gi}}";
 

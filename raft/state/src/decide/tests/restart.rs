@@ -3,7 +3,7 @@
 use boss_proto::{features::Feature, pod_restart};
 
 use super::*;
-use crate::state::ApplyVersion;
+use crate::ApplyVersion;
 
 /// A cluster with a node whose agent can restart pods.
 fn cluster(version: ApplyVersion) -> Cluster {

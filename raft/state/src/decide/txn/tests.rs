@@ -6,7 +6,7 @@ use boss_proto::{
     v1::{self, Compare, compare::Condition},
 };
 
-use crate::state::{EventKind, Outcome, Rejection, TxnOpResult, WatchFilter, testing::*};
+use crate::{EventKind, Outcome, Rejection, TxnOpResult, WatchFilter, testing::*};
 
 fn exists(name: &str, expected: bool) -> Compare {
     Compare { key: Some(key(name).to_proto()), condition: Some(Condition::Exists(expected)) }
@@ -233,8 +233,8 @@ fn dependents_are_indexed_by_owner_and_block_its_deletion_according_to_the_polic
         action
     };
     for (propagation, finalizer) in [
-        (Propagation::Foreground, crate::state::finalizers::FOREGROUND),
-        (Propagation::Orphan, crate::state::finalizers::ORPHAN),
+        (Propagation::Foreground, crate::finalizers::FOREGROUND),
+        (Propagation::Orphan, crate::finalizers::ORPHAN),
     ] {
         let marked = cluster.must_write(admin(), delete_owner(propagation));
         assert_eq!(

@@ -8,7 +8,7 @@ use std::{
 use boss_proto::raft::v1::operation::Action;
 
 use super::*;
-use crate::state::testing::{Cluster, admin, create, namespace, pod, servers};
+use crate::testing::{Cluster, admin, create, namespace, pod, servers};
 
 #[derive(Default)]
 struct WakeCounter(AtomicUsize);
@@ -61,7 +61,7 @@ fn write(action: Action) -> impl FnOnce(&mut Cluster) {
 
 #[test]
 fn an_event_wakes_only_matching_watchers() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     let mut cluster = Cluster::new();
     let pods = || WatchFilter::in_kind(Kind::Pod);
     let all = Waiter::new(&fanout, pods());
@@ -84,14 +84,14 @@ fn an_event_wakes_only_matching_watchers() {
     apply_and_notify(&fanout, &mut cluster, write(create(namespace("x"))));
     assert_eq!(wakes(), [2, 2, 0, 1, 1, 0]);
     apply_and_notify(&fanout, &mut cluster, |cluster| {
-        drop(cluster.must_write(servers(), crate::state::testing::bind("b", "n1")))
+        drop(cluster.must_write(servers(), crate::testing::bind("b", "n1")))
     });
     assert_eq!(wakes(), [3, 3, 0, 1, 1, 1]);
 }
 
 #[test]
 fn a_watcher_that_does_not_poll_is_woken_once() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     let mut cluster = Cluster::new();
     let lazy = Waiter::new(&fanout, WatchFilter::in_kind(Kind::Pod));
     for name in ["a", "b", "c"] {
@@ -103,7 +103,7 @@ fn a_watcher_that_does_not_poll_is_woken_once() {
 
 #[test]
 fn an_idle_watcher_advances_with_the_notified_revision() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     let mut cluster = Cluster::new();
     let waiter = Waiter::new(&fanout, WatchFilter::in_kind(Kind::Pod));
     apply_and_notify(&fanout, &mut cluster, write(create(namespace("x"))));
@@ -118,7 +118,7 @@ fn an_idle_watcher_advances_with_the_notified_revision() {
 
 #[test]
 fn a_watcher_woken_without_events_resumes_from_the_notified_revision() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     let mut cluster = Cluster::new();
     let waiter = Waiter::new(&fanout, WatchFilter::in_kind(Kind::Pod));
     apply_and_notify(&fanout, &mut cluster, write(create(namespace("x"))));
@@ -129,7 +129,7 @@ fn a_watcher_woken_without_events_resumes_from_the_notified_revision() {
 
 #[test]
 fn a_dropped_subscription_leaves_no_bucket_behind() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     for filter in [
         WatchFilter::in_kind(Kind::Pod),
         WatchFilter { node: Some("n1".into()), ..WatchFilter::in_kind(Kind::Pod) },
@@ -145,9 +145,9 @@ fn a_dropped_subscription_leaves_no_bucket_behind() {
 
 #[test]
 fn a_gap_in_the_history_wakes_every_watcher() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     let mut cluster =
-        Cluster::with_limits(crate::state::Limits { history_events_max: 1, ..Default::default() });
+        Cluster::with_limits(crate::Limits { history_events_max: 1, ..Default::default() });
     let other_kind = Waiter::new(&fanout, WatchFilter::in_kind(Kind::Event));
     apply_and_notify(&fanout, &mut cluster, |cluster| {
         for name in ["a", "b", "c"] {
@@ -159,7 +159,7 @@ fn a_gap_in_the_history_wakes_every_watcher() {
 
 #[test]
 fn closing_wakes_every_watcher() {
-    let fanout = Fanout::new();
+    let fanout = Fanout::default();
     let waiter = Waiter::new(&fanout, WatchFilter::in_kind(Kind::Pod));
     fanout.close();
     assert!(waiter.subscription.is_closed() && waiter.wakes() == 1 && waiter.poll());
