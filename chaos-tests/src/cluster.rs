@@ -26,7 +26,7 @@ use std::{
 };
 
 use boss_proto::{object::Resource, v1};
-use bossctl::provision::{self, Server};
+use bossctl_bootstrap::provision::{self, Server};
 use nix::sys::signal::Signal;
 use tonic::Status;
 
@@ -91,7 +91,7 @@ impl Cluster {
     pub async fn start_for_report(spec: Spec, logs: &Path) -> Self {
         let mut cluster = Self::prepare(spec);
         cluster.report_dir = Some(logs.to_owned());
-        bossctl::dev::shell_image::preload(cluster.layout())
+        bossctl_bootstrap::dev::shell_image::preload(cluster.layout())
             .unwrap_or_else(|error| panic!("failed to build the image: {error}"));
         cluster.isolate_machines(spec.placement).await;
         cluster.bring_up().await

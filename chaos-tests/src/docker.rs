@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use boss_base::skip;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use crate::{
     binaries,

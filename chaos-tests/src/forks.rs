@@ -14,7 +14,7 @@ use boss_proto::{
     snapshots::{FORKED_FROM, Phase},
     v1,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::{Either, select};
 
 use crate::{

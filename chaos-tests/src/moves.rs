@@ -16,7 +16,7 @@ use boss_proto::{
     ids::Uid,
     v1,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::{Either, select};
 
 use crate::{

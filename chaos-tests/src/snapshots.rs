@@ -7,7 +7,7 @@ use boss_client::{
     sandbox::{self, Command, SnapshotOptions},
 };
 use boss_proto::{snapshots, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::join_all;
 
 use crate::{

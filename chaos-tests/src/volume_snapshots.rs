@@ -8,7 +8,7 @@ use boss_proto::{
     storage_snapshots::{API_GROUP, Phase},
     v1::{self, PersistentVolumeClaim, StorageSnapshot},
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::join_all;
 
 use crate::{

@@ -1,28 +1,16 @@
 //! Dispatches the command line to the implementation of each command.
 
+use bossctl_admin as admin;
+use bossctl_args::{Cli, Command, Image};
+use bossctl_runtime::{Exit, Failure, Session, reject_blank_namespace, terminal};
 use clap::CommandFactory;
 use futures_util::future::LocalBoxFuture;
 
-use crate::{
-    args::{Cli, Command, Image},
-    failure::{Exit, Failure},
-    session::{self, Session},
-    terminal,
-};
-
 mod apply;
 mod attach;
-mod audit;
-mod auth;
 mod autoscale;
-mod bench;
 mod build;
-mod bulk;
-mod certs;
-mod cluster;
 mod command;
-mod context;
-mod cordon;
 mod cp;
 mod create;
 mod create_workload;
@@ -32,8 +20,6 @@ mod describe;
 mod dev;
 mod df;
 mod diff;
-mod doctor;
-mod drain;
 mod edit;
 mod egress;
 mod events;
@@ -44,28 +30,18 @@ mod file;
 mod gc;
 mod get;
 mod history;
-mod id_prefix;
 mod image;
-mod joining;
 mod keyboard;
 mod kill;
-mod kubeconfig;
 mod label;
 mod lifetime;
 #[cfg(target_os = "linux")]
 mod lock;
-mod login;
 mod logs;
-mod manifests;
 mod mcp;
-mod node;
-mod observe;
 mod patch;
-mod pod_selector;
 mod pod_snapshot;
-mod policy;
 mod port_forward;
-mod profile;
 mod ps;
 mod queue;
 mod reconnect;
@@ -74,31 +50,22 @@ mod rollout;
 mod run;
 mod sandbox_classes;
 mod scale;
-mod secret;
 mod serve;
 mod set;
 mod signals;
-mod snapshot;
 mod ssh;
 mod stop;
-mod taint;
-mod target;
-mod token;
 mod top;
 mod txn;
 mod ui;
 mod url;
 mod usage;
 mod variables;
-mod verify;
 mod version;
 mod volume;
 mod wait;
 mod watch;
 mod why;
-
-pub use keyboard::DetachKeys;
-pub use reconnect::OnDisconnect;
 
 /// Runs a command line. Ctrl-C cancels it, except for commands that handle signals themselves in
 /// order to clean up.
@@ -110,7 +77,7 @@ pub fn run(cli: Cli) -> LocalBoxFuture<'static, Result<Exit, Failure>> {
 
 async fn run_until_interrupted(cli: Cli) -> Result<Exit, Failure> {
     if !cli.command.is_read_only() {
-        session::reject_blank_namespace(&cli.global)?;
+        reject_blank_namespace(&cli.global)?;
     }
     #[cfg(target_os = "linux")]
     {
@@ -220,14 +187,10 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         }
         Command::Edit(args) => edit::run(&args, &Session::open(global)?).await,
         Command::Wait(args) => wait::run(&args, &Session::open(global)?).await,
-        Command::Cordon(args) => {
-            cordon::run(&args, &Session::open(global)?, cordon::Scheduling::Disabled).await
-        }
-        Command::Uncordon(args) => {
-            cordon::run(&args, &Session::open(global)?, cordon::Scheduling::Enabled).await
-        }
-        Command::Taint(args) => taint::run(&args, &Session::open(global)?).await,
-        Command::Drain(args) => drain::run(&args, &Session::open(global)?).await,
+        Command::Cordon(args) => admin::cordon(&args, &Session::open(global)?).await,
+        Command::Uncordon(args) => admin::uncordon(&args, &Session::open(global)?).await,
+        Command::Taint(args) => admin::taint(&args, &Session::open(global)?).await,
+        Command::Drain(args) => admin::drain(&args, &Session::open(global)?).await,
         Command::Explain(args) => explain::run(&args),
         Command::ApiResources => Ok(explain::print_kinds()),
         Command::Rollout(args) => rollout::run(&args, &Session::open(global)?).await,
@@ -259,39 +222,33 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         #[cfg(target_os = "linux")]
         Command::LockGuard(args) => lock::guard::run(args).await,
         Command::Events(args) => events::run(&args, &Session::open(global)?).await,
-        Command::Cluster(args) => cluster::run(args, global).await,
-        Command::Certs(args) => certs::run(args, global).await,
-        Command::Node(args) => node::run(args, global).await,
+        Command::Cluster(args) => admin::cluster(args, global).await,
+        Command::Certs(args) => admin::certs(args, global).await,
+        Command::Node(args) => admin::node(args, global).await,
         Command::Build(args) => build::run(&args, &Session::open(global)?).await,
         Command::Image(args) => image::run(args, &Session::open(global)?).await,
         Command::Images(args) => image::run(Image::Ls(args), &Session::open(global)?).await,
         Command::Pull(args) => image::run(Image::Pull(args), &Session::open(global)?).await,
         Command::Rmi(args) => image::run(Image::Rm(args), &Session::open(global)?).await,
         Command::Volume(args) => volume::run(args, &Session::open(global)?).await,
-        Command::Whoami(args) => auth::whoami(&args, &Session::open(global)?).await,
-        Command::Secret(args) => secret::run(args, global).await,
-        Command::Token(args) => token::run(args, &Session::open(global)?).await,
-        Command::Login(args) => login::login(&args, global).await,
-        Command::Logout => login::logout(global).await,
-        Command::Bench(args) => bench::run(args, global).await,
-        Command::Verify(args) => verify::run(&args, global).await,
-        Command::Auth(args) => auth::run(args, global).await,
-        Command::Audit(args) => audit::run(args, global).await,
-        Command::Profile(args) => profile::run(args, global).await,
-        Command::Policy(args) => policy::run(args),
-        Command::Context(args) => context::run(args, global),
-        Command::Doctor(args) => doctor::run(&args, global).await,
+        Command::Whoami(args) => admin::whoami(&args, &Session::open(global)?).await,
+        Command::Secret(args) => admin::secret(args, global).await,
+        Command::Token(args) => admin::token(args, &Session::open(global)?).await,
+        Command::Login(args) => admin::login(&args, global).await,
+        Command::Logout => admin::logout(global).await,
+        Command::Bench(args) => admin::bench(args, global).await,
+        Command::Verify(args) => admin::verify(&args, global).await,
+        Command::Auth(args) => admin::auth(args, global).await,
+        Command::Audit(args) => admin::audit(args, global).await,
+        Command::Profile(args) => admin::profile(args, global).await,
+        Command::Policy(args) => admin::policy(args),
+        Command::Context(args) => admin::context(args, global),
+        Command::Doctor(args) => admin::doctor(&args, global).await,
         #[cfg(target_os = "linux")]
         Command::Dev(args) => dev::run(args, global).await,
         Command::Completion { shell } => Ok(completion(shell)),
         Command::Version { client } => version::run(client, global).await,
     }
-}
-
-/// Identifies this process as the holder of a Lease.
-fn holder_identity() -> String {
-    let machine = rustix::system::uname();
-    format!("{}/{}", machine.nodename().to_string_lossy(), std::process::id())
 }
 
 fn completion(shell: clap_complete::Shell) -> Exit {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::login::{
+use boss_gateway::login::{
     WAIT_MAX,
     device::{Discovery, Grant, PollBackoff, PollResult},
     web::{HttpResponse, check_url},

@@ -1,6 +1,5 @@
-//! The Boss command line, as a library so that tests and the system test harness share its code.
-//! `provision` creates a cluster directory, `dev` runs a cluster on this machine, and `commands`
-//! implements the subcommands.
+//! The commands of `bossctl` for objects, workloads and sandboxes, and the dispatch of all commands.
+//! [`bossctl_args`] has the arguments, and [`bossctl_admin`] the commands that administer a cluster.
 
 #![allow(
     unexpected_cfgs,
@@ -11,20 +10,6 @@
     allow(dead_code, reason = "some shared code serves only the commands that need Linux")
 )]
 
-pub mod args;
-pub mod bench;
-pub mod certificate;
 pub mod commands;
-pub mod context;
-pub mod dev;
-mod discovery;
-pub mod failure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-pub mod machine;
-pub mod output;
-pub mod provision;
-pub mod session;
-pub mod terminal;
-
-pub use boss_gateway::login;

@@ -2,12 +2,10 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use bossctl::{
-    args::{Cli, Command},
-    commands, context,
-    failure::{Exit, Failure, NOT_RUN},
-    terminal,
-};
+use bossctl::commands;
+use bossctl_args::{Cli, Command};
+use bossctl_bootstrap::context;
+use bossctl_runtime::{Exit, Failure, NOT_RUN, terminal};
 use tokio::runtime::Builder;
 
 fn main() -> ExitCode {

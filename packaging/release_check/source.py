@@ -6,11 +6,11 @@ import re
 import subprocess
 from pathlib import Path
 
-# Tests, their tools and the manual. bossctl links chaos-tests/verify, and embeds the units of docs/systemd.
+# Tests, their tools and the manual. bossctl embeds the units of docs/systemd.
 NOT_PRODUCT = re.compile(
     r"""
     ^(\.ci|\.config|\.github|packaging/test|packaging/release_check)/
-    | ^chaos-tests/(?!verify/)
+    | ^chaos-tests/
     | ^docs/(?!systemd/)
     | (^|/)tests/ | [/_]tests\.rs$ | \.md$
     """,

@@ -106,7 +106,7 @@ class CheckTest(unittest.TestCase):
         for name in ("README.md", "docs/page.yaml", "src/tests.rs", "node/tests/a.rs", "chaos-tests/src/a.rs"):
             self.write(f"checkout/{name}", "new")
         self.check(0, [])
-        for name in ("src/main.rs", "docs/systemd/a.service", "chaos-tests/verify/src/a.rs"):
+        for name in ("src/main.rs", "docs/systemd/a.service", "cli/verify/src/a.rs"):
             self.write(f"checkout/{name}", "new")
             self.assertEqual(self.check(0, ["a"], "--stage=a"), ["passed", "not run", "not run"])
         self.check(0, ["build", "b-1", "b-2"])

@@ -7,7 +7,7 @@ use std::{
 };
 
 use boss_base::clock::{Clock, SystemClock};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::LocalBoxFuture;
 
 use super::{KnownBug, Layer};

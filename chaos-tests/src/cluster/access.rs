@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use boss_client::{Client, Config, Credentials, Endpoint, Source};
-use bossctl::provision::Server;
+use bossctl_bootstrap::provision::Server;
 
 use super::{Cluster, index_of};
 use crate::{

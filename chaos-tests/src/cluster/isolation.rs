@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use bossctl::provision::Server;
+use bossctl_bootstrap::provision::Server;
 
 use super::{Cluster, Isolation, JoiningServer, Placement};
 use crate::{

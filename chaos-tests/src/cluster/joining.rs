@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use boss_proto::v1;
-use bossctl::provision::Server;
+use bossctl_bootstrap::provision::Server;
 
 use super::Cluster;
 use crate::{

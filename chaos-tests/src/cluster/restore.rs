@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use boss_proto::v1;
-use bossctl::provision::Server;
+use bossctl_bootstrap::provision::Server;
 
 use super::{
     Cluster,

@@ -2,6 +2,7 @@
 
 use std::{fs::OpenOptions, path::Path, process::Command};
 
+use boss_kubernetes::columns::node::node_is_ready;
 use boss_proto::v1;
 
 use super::{Cluster, Spec};
@@ -47,7 +48,7 @@ impl Cluster {
         self.wait(format!("{count} nodes are Ready"), async || {
             let listed = api.list::<v1::Node>("").await;
             let (nodes, _) = listed.map_err(|status| status.to_string())?;
-            let ready = nodes.iter().filter(|node| bossctl::output::node_is_ready(node)).count();
+            let ready = nodes.iter().filter(|node| node_is_ready(node)).count();
             wait::holds(ready == count, format!("{ready} of {} are Ready", nodes.len()))
         })
         .await;

@@ -1,6 +1,6 @@
 //! The specification of a test cluster.
 
-use bossctl::provision::{self, Node, Plan, Server};
+use bossctl_bootstrap::provision::{self, Node, Plan, Server};
 
 use super::isolation;
 use crate::{

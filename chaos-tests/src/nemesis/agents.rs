@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use nix::sys::signal::Signal;
 
 use super::{error::InjectError, fault::Fault, servers};

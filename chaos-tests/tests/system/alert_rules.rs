@@ -25,7 +25,7 @@ use boss_proto::{
     v1,
 };
 use boss_raft::{Member, PeerDialer};
-use bossctl::provision::Server;
+use bossctl_bootstrap::provision::Server;
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tonic::{Request, Status};

@@ -17,7 +17,7 @@ use boss_chaos_tests::{
 };
 use boss_client::Sandbox;
 use boss_proto::{snapshots::image, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 const BACK_UP: [&str; 3] = ["cluster", "snapshot", "backup"];
 

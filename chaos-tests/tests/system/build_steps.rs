@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     requirements,
     snapshots::import_shell,
 };
-use bossctl::dev::shell_image::{self, NAME as IMAGE};
+use bossctl_bootstrap::dev::shell_image::{self, NAME as IMAGE};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

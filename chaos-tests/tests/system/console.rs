@@ -14,7 +14,7 @@ use boss_chaos_tests::{
     process::Exit,
     requirements,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 
 /// The last file that `.ci/console` installs.

@@ -12,7 +12,7 @@ use boss_chaos_tests::{
     serve::Serve,
     tokens,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::json;
 
 /// How long servers accept a token after its expiry.

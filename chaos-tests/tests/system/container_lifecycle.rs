@@ -252,7 +252,7 @@ mod long {
         }
         let cluster = Cluster::prepare(Spec { servers: 1, nodes: 1, ..Spec::default() });
         cluster.configure_nodes("[providers.microvm]\naccelerator = 'emulation'\n");
-        bossctl::dev::shell_image::preload(cluster.layout()).unwrap();
+        bossctl_bootstrap::dev::shell_image::preload(cluster.layout()).unwrap();
         let mut cluster = cluster.bring_up().await;
         vms::wait_for_provider(&cluster, "microvm", |provider| provider.healthy).await;
         super::run_cases(&mut cluster, "microvm").await;

@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     inspect, manifests, wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 /// Starts a cluster whose nodes have the `localhost/shell` image.
 pub(crate) async fn cluster(spec: Spec) -> Cluster {

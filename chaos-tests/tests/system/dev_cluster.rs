@@ -20,7 +20,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::limits::NODE_CERTIFICATE_LIFETIME;
-use bossctl::provision;
+use bossctl_bootstrap::provision;
 use nix::sys::signal::Signal;
 
 /// The number of ports that `bossctl dev` reserves for each server.

@@ -4,7 +4,7 @@ use std::fs;
 
 use boss_chaos_tests::{bossctl_run::Bossctl, cluster::Spec, wait};
 use boss_client::build::{Build, BuildRequest};
-use bossctl::dev::shell_image::NAME as IMAGE;
+use bossctl_bootstrap::dev::shell_image::NAME as IMAGE;
 use nix::sys::signal::Signal;
 
 use crate::containers;
@@ -55,7 +55,7 @@ mod long {
     use std::{env, os::unix::net::UnixStream, path::Path, process::Command, time::Duration};
 
     use boss_chaos_tests::{binaries, net, process::Process, requirements};
-    use bossctl::dev::shell_image;
+    use bossctl_bootstrap::dev::shell_image;
 
     use super::*;
 

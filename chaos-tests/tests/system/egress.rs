@@ -12,7 +12,7 @@ use boss_chaos_tests::{
     requirements,
     serve::Serve,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 /// Runs a script in `egress/` on a node with this configuration, once `provider` is healthy.
 fn run(node_config: &'static str, provider: &'static str, arguments: &'static [&'static str]) {

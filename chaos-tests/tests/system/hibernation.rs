@@ -25,7 +25,7 @@ use boss_client::{
 use boss_proto::{
     annotations, hibernation, kind::Kind, lifetime, object::Resource, quantity::Bytes, v1,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::join_all;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -7,7 +7,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1::{self, SandboxRecord};
-use bossctl::{dev::shell_image, failure::Exit};
+use bossctl_bootstrap::dev::shell_image;
 
 use crate::{secrets::files_with, snapshots::apply};
 
@@ -71,7 +71,7 @@ async fn a_deleted_sandbox_is_found_with_its_cause_usage_commands_and_output() {
         assert_eq!(bossctl(&cluster, &format!("logs {target}")).await, "last \x1b[2Jwords\n");
     }
     let by_name = Bossctl::of(&cluster).run(&["logs", "greedy"]).await;
-    assert_eq!(by_name.code, i32::from(Exit::NotFound.code()));
+    assert_eq!(by_name.code, 3, "not found");
     assert!(by_name.stdout.is_empty() && by_name.stderr.contains("--history"), "{by_name:?}");
 
     run(&cluster, "--detach --name brief --env KEY=hunter2", IDLE, 0).await;

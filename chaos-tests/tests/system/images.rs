@@ -20,7 +20,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::json;
 
 /// Returns the reason and message of a waiting container.

@@ -16,7 +16,7 @@ use boss_chaos_tests::{
     requirements, wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use bytes::Bytes;
 use http::{Request, Response, request::Builder};
 use http_body_util::{BodyExt, Full};

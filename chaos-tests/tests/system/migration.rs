@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     manifests, net, requirements,
     serve::Serve,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 #[test]
 fn the_examples_of_the_migration_guides_work() {

@@ -13,7 +13,7 @@ use boss_chaos_tests::{
 };
 use boss_client::{Sandbox, sandbox::ClaimOptions};
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use crate::containers;
 

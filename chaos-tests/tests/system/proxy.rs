@@ -19,7 +19,7 @@ use boss_client::{
     sandbox::{Command, Error},
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use bytes::Bytes;
 use http::{Request, Response, request::Builder};
 use http_body_util::{BodyExt, Full};

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     kubernetes_clients::Clients,
     manifests, wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use crate::containers;
 

@@ -11,7 +11,7 @@ use boss_client::{
     sandbox::{Command, Error},
 };
 use boss_proto::{kind::Kind, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::containers;

@@ -12,7 +12,7 @@ use boss_chaos_tests::{
     requirements, wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use nix::sys::signal::Signal;
 
 const IMAGE: &str = "localhost/shell";

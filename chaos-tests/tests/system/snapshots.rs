@@ -25,7 +25,7 @@ use boss_client::{
     sandbox::{Error, SnapshotOptions},
 };
 use boss_proto::{snapshots::image, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::json;
 
 /// Deletes a file of the image and creates every kind of file.

@@ -6,7 +6,7 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     kube, net, requirements,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 fn run(scenarios: &'static [&'static str], image: Option<&'static str>) {
     if !requirements::are_met(&[]) {

@@ -19,7 +19,7 @@ use boss_chaos_tests::{
 };
 use boss_client::Sandbox;
 use boss_proto::{quantity::Bytes, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::Value;
 
 use crate::snapshots::apply;

@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::time::Instant;
 
 use crate::snapshots::apply;

@@ -22,7 +22,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 const IMAGE: &str = "localhost/shell";
 /// Skips the KVM self-test, which takes seconds on hosts where KVM does not work.

@@ -171,7 +171,7 @@ async fn a_claim_can_be_restored_on_a_node_that_has_a_new_state_directory() {
     let saved = shop.cluster.dir().join("saved");
     fs::rename(&directory, &saved).unwrap();
     fs::remove_dir_all(shop.cluster.node_state_dir(0)).unwrap();
-    bossctl::dev::shell_image::preload(shop.cluster.layout()).unwrap();
+    bossctl_bootstrap::dev::shell_image::preload(shop.cluster.layout()).unwrap();
     shop.cluster.start_node(0);
     // With restartPolicy Never the pod would fail, because the new agent cannot know whether the
     // previous agent started it.

@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     inspect, manifests, wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

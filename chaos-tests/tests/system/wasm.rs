@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     manifests, net, requirements, wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 
 const SHELL: &str = "localhost/shell";

@@ -13,15 +13,13 @@ use boss_proto::{
     manifest,
     v1::{AuditFilter, Object, object::Body},
 };
-use serde_json::Value;
-
-use crate::{
-    args::{self, Global, SearchAudit},
-    failure::{Exit, Failure, chain},
+use bossctl_args::{self as args, SearchAudit};
+use bossctl_runtime::{
+    Exit, Failure, Global, Session, chain,
     output::{clean, rfc3339},
-    session::Session,
     terminal,
 };
+use serde_json::Value;
 
 /// How often followed files are polled.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,14 +1,8 @@
 //! `bossctl whoami` and `bossctl auth`: queries about identity and permissions.
 
 use boss_proto::{kind::Kind, v1};
-
-use crate::{
-    args::{self, Global, ReportFormat},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::{self as args, ReportFormat};
+use bossctl_runtime::{Exit, Failure, Global, Session, output, terminal};
 
 pub(super) async fn whoami(args: &args::Whoami, session: &Session) -> Result<Exit, Failure> {
     let response = terminal::with_spinner("querying", session.client.who_am_i()).await;

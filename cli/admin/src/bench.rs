@@ -9,15 +9,12 @@ use boss_base::{
 };
 use boss_client::{Api, DeleteOptions, Error};
 use boss_proto::v1;
-use serde_json::json;
-
-use crate::{
-    args::{self, Global, Load, ReportFormat},
-    bench::{self, Caller, Connections, KeySpace, Pace, Plan, Stop, Summary, Target},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
+use bossctl_args::{self as args, Load, ReportFormat};
+use bossctl_bench::{
+    self as bench, Caller, Connections, KeySpace, Pace, Plan, Stop, Summary, Target,
 };
+use bossctl_runtime::{Exit, Failure, Global, Session, terminal};
+use serde_json::json;
 
 /// The number of connections if `--connections` is not given.
 const CONNECTIONS_DEFAULT: usize = 16;

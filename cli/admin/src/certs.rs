@@ -11,15 +11,10 @@ use boss_base::{
     tls::PeerCertificate,
 };
 use boss_proto::v1;
+use bossctl_args::{self as args, ReportFormat};
+use bossctl_runtime::{Exit, Failure, Global, Session, output, terminal};
 
-use super::id_prefix;
-use crate::{
-    args::{self, Global, ReportFormat},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use crate::id_prefix;
 
 /// The number of hex digits in the shortest serial that the cluster issues.
 const SERIAL_DIGITS_MIN: usize = 2 * pki::SERIAL_BYTES;

@@ -4,7 +4,7 @@ mod add;
 mod changes;
 mod hashes;
 mod join;
-pub(in crate::commands) mod join_tokens;
+pub(crate) mod join_tokens;
 mod status;
 #[cfg(target_os = "linux")]
 mod up;
@@ -13,15 +13,9 @@ use std::path::Path;
 
 use boss_base::files;
 use boss_proto::v1;
-
-use crate::{
-    args::{self, Global, ReportFormat},
-    failure::{Exit, Failure},
-    output,
-    provision::{self, Cluster, Node, Plan, Server},
-    session::Session,
-    terminal,
-};
+use bossctl_args::{self as args, ReportFormat};
+use bossctl_bootstrap::provision::{self, Cluster, Node, Plan, Server};
+use bossctl_runtime::{Exit, Failure, Global, Session, output, terminal};
 
 /// The default health and metrics address, used when a machine runs only one server.
 const HTTP_DEFAULT: &str = "127.0.0.1:7402";

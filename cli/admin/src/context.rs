@@ -2,15 +2,13 @@
 
 use std::path::Path;
 
-use crate::{
-    args::{self, Global},
-    context::{self, Context, Contexts},
-    failure::{Exit, Failure},
-    output, session, terminal,
-};
+use bossctl_args as args;
+use bossctl_bootstrap::context::{self, Context, Contexts};
+use bossctl_runtime::{Exit, Failure, Global, contexts_path, output, terminal};
 
-pub(super) fn run(args: args::Context, global: &Global) -> Result<Exit, Failure> {
-    let path = session::contexts_path(global)?;
+/// Manages the contexts of the configuration file.
+pub fn run(args: args::Context, global: &Global) -> Result<Exit, Failure> {
+    let path = contexts_path(global)?;
     let mut contexts = Contexts::load(&path)?.unwrap_or_default();
     match args {
         args::Context::List => terminal::print(&table(&contexts)),

@@ -3,15 +3,9 @@
 
 use boss_client::{PatchOptions, WriteOptions};
 use boss_proto::{key::Key, kind::Kind, v1::object::Body};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 use serde_json::json;
-
-use super::{get, target};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// The desired scheduling state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +41,7 @@ async fn set(
     args: &args::Cordon,
     session: &Session,
 ) -> Result<(), Failure> {
-    let node = terminal::with_spinner("querying", get::fetch(key, session)).await?;
+    let node = terminal::with_spinner("querying", target::fetch(key, session)).await?;
     let is_cordoned = match &node.body {
         Some(Body::Node(node)) => node.spec.as_ref().is_some_and(|spec| spec.unschedulable),
         _ => false,

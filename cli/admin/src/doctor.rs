@@ -13,16 +13,12 @@ mod routes;
 #[cfg(target_os = "linux")]
 mod swap;
 
+use bossctl_args::{self as args, DoctorScope, ReportFormat, Service};
+use bossctl_bootstrap::dev;
+use bossctl_runtime::{Exit, Failure, Global, Session, contexts_path, output, terminal};
 use serde::Serialize;
 
-use crate::{
-    args::{self, DoctorScope, Global, ReportFormat, Service},
-    failure::{Exit, Failure},
-    machine::{self, Machine},
-    output,
-    session::Session,
-    terminal,
-};
+use crate::machine::Machine;
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -109,9 +105,7 @@ pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Fa
     }
     let is_workstation = has_context
         && machine.services().is_empty()
-        && Service::ALL
-            .iter()
-            .all(|service| machine::find_program(service.binary_name()).is_none());
+        && Service::ALL.iter().all(|service| dev::find_program(service.binary_name()).is_none());
     if cfg!(not(target_os = "linux")) {
         report.machine = vec![Check("system").ok("a workstation: servers and nodes need Linux")];
     } else if args.scope.map_or(!is_workstation, |scope| scope == DoctorScope::Machine) {
@@ -150,7 +144,7 @@ pub(super) async fn warn_about_problems(machine: &Machine) {
 
 /// A missing context is normal on a new machine and on a node, but a broken one is an error.
 fn context_finding(failure: Failure, global: &Global) -> Finding {
-    let has_file = crate::session::contexts_path(global).is_ok_and(|path| path.exists());
+    let has_file = contexts_path(global).is_ok_and(|path| path.exists());
     let status = if has_file { Status::Error } else { Status::Skipped };
     let hint = failure.hint.unwrap_or_else(|| "bossctl context list".to_owned());
     Check("context").finding(status, failure.reason, hint.replace("\n   or: ", "; or "))

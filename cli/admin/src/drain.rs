@@ -13,18 +13,11 @@ use boss_client::{
     drain::{Judgement, Options},
 };
 use boss_proto::{key::Key, kind::Kind, node_groups, object::Resource, v1};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 
 use self::replacements::Replacements;
-use super::{
-    cordon::{self, Scheduling},
-    target,
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use crate::cordon::{self, Scheduling};
 
 pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, Failure> {
     if let Some(time) = args.deadline {
@@ -147,10 +140,10 @@ fn missing_options(decisions: &[(&v1::Pod, Judgement)]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use bossctl_args::{Cli, Command};
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
 
     fn args(options: &[&str]) -> args::Drain {
         let line = [&["bossctl", "drain", "n1"], options].concat();

@@ -9,13 +9,11 @@ use std::{
 use boss_base::{files, text};
 use boss_client::{Client, Config, Credentials, Deadlines, Endpoint, Error, Source};
 use boss_proto::{join_token, v1::JoinTokenContents};
-
-use crate::{
-    args::Global,
+use bossctl_bootstrap::{
     context,
-    failure::Failure,
     provision::{Joining, ca_bundle_pem},
 };
+use bossctl_runtime::{Failure, Global};
 
 pub(super) const ACTION: &str = "cannot join";
 /// The size limit of a token file: several times the size of the longest token.

@@ -5,14 +5,9 @@ use std::path::Path;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use boss_base::files;
 use boss_proto::{SERVER_DNS_NAME, manifest};
+use bossctl_bootstrap::context::{self, Context};
+use bossctl_runtime::{Failure, Global, SelectedContext};
 use serde_json::{Map, Value, json};
-
-use crate::{
-    args::Global,
-    context::{self, Context},
-    failure::Failure,
-    session::SelectedContext,
-};
 
 /// The file size limit, far above the size of a certificate bundle, a key or a token.
 const FILE_BYTES_MAX: usize = 1024 * 1024;

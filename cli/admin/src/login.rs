@@ -6,15 +6,13 @@ use std::{fs, path::Path};
 
 use boss_base::{files, text};
 use boss_client::{Client, Credentials, Source};
+use boss_gateway::login::{self, LoginResult, SCOPE_DEFAULT, device::Grant};
 use boss_proto::v1::{self, OwnCredential, revoke_request::Target};
-
-use crate::{
-    args::{self, Global},
-    context::{self, Contexts, Provider},
-    failure::{Exit, Failure, chain},
-    login::{self, LoginResult, SCOPE_DEFAULT, device::Grant},
+use bossctl_args as args;
+use bossctl_bootstrap::context::{self, Contexts, Provider};
+use bossctl_runtime::{
+    Exit, Failure, Global, SelectedContext, Session, chain,
     output::{clean, rfc3339},
-    session::{SelectedContext, Session},
     terminal,
 };
 
@@ -74,9 +72,9 @@ async fn log_in_with_provider(
         client_id: &provider.client_id,
         scope: provider.scope.as_deref().unwrap_or(SCOPE_DEFAULT),
     };
-    let http = login::http_client(provider.ca.as_deref())?;
+    let http = login::http_client(provider.ca.as_deref()).map_err(provider_failure)?;
     let LoginResult { id_token, nonce } =
-        login::log_in(&http, oidc_client, print_instructions).await?;
+        login::log_in(&http, oidc_client, print_instructions).await.map_err(provider_failure)?;
     let seconds =
         args.lifetime.map_or(0, |lifetime| u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX));
     let request = v1::ExchangeTokenRequest { id_token, nonce, lifetime_seconds: seconds };
@@ -120,12 +118,13 @@ async fn revoke_own_credential(client: &Client) -> Result<(), boss_client::Error
 }
 
 pub(super) async fn fetch_keys(args: &args::FetchKeys) -> Result<Exit, Failure> {
-    let http = login::http_client(args.issuer_ca.as_deref())?;
+    let http = login::http_client(args.issuer_ca.as_deref()).map_err(provider_failure)?;
     let keys = terminal::with_spinner(
         "querying the identity provider",
         login::fetch_keys(&http, &args.issuer),
     )
-    .await?;
+    .await
+    .map_err(provider_failure)?;
     let is_unchanged = fs::read(&args.out).is_ok_and(|before| before == keys);
     if !is_unchanged {
         files::write_atomic(&args.out, &keys, files::PUBLIC).map_err(|error| {
@@ -141,36 +140,33 @@ pub(super) async fn fetch_keys(args: &args::FetchKeys) -> Result<Exit, Failure> 
     Ok(Exit::Ok)
 }
 
-impl From<login::Error> for Failure {
-    fn from(error: login::Error) -> Self {
-        use login::{Error, device::ProviderError, web};
-        let (exit, hint) = match &error {
-            Error::Web(web::Error::InvalidUrl { .. }) => {
-                (Exit::BadInput, "bossctl context set NAME --issuer URL")
-            }
-            Error::Web(web::Error::CaBundle { .. }) => {
-                (Exit::BadInput, "specify a file with --issuer-ca")
-            }
-            Error::Web(web::Error::Unreachable { .. }) => {
-                (Exit::Unavailable, "check the provider's address")
-            }
-            Error::Web(web::Error::Untrusted { .. }) => {
-                (Exit::Forbidden, "specify the CA of the provider's certificate with --issuer-ca")
-            }
-            Error::Provider(ProviderError::Denied) => {
-                (Exit::Forbidden, "contact the provider's administrator")
-            }
-            Error::Provider(ProviderError::Expired) => {
-                (Exit::Unavailable, "run bossctl login again to get a new code")
-            }
-            Error::Provider(ProviderError::IssuerMismatch { .. }) => {
-                (Exit::BadInput, "use that name as the issuer")
-            }
-            Error::Provider(_) | Error::Keys(_) => {
-                (Exit::Failed, "contact the provider's administrator")
-            }
-        };
-        Failure::new(exit, "identity provider request failed", clean(&chain(&error)))
-            .with_hint(hint)
-    }
+fn provider_failure(error: login::Error) -> Failure {
+    use login::{Error, device::ProviderError, web};
+    let (exit, hint) = match &error {
+        Error::Web(web::Error::InvalidUrl { .. }) => {
+            (Exit::BadInput, "bossctl context set NAME --issuer URL")
+        }
+        Error::Web(web::Error::CaBundle { .. }) => {
+            (Exit::BadInput, "specify a file with --issuer-ca")
+        }
+        Error::Web(web::Error::Unreachable { .. }) => {
+            (Exit::Unavailable, "check the provider's address")
+        }
+        Error::Web(web::Error::Untrusted { .. }) => {
+            (Exit::Forbidden, "specify the CA of the provider's certificate with --issuer-ca")
+        }
+        Error::Provider(ProviderError::Denied) => {
+            (Exit::Forbidden, "contact the provider's administrator")
+        }
+        Error::Provider(ProviderError::Expired) => {
+            (Exit::Unavailable, "run bossctl login again to get a new code")
+        }
+        Error::Provider(ProviderError::IssuerMismatch { .. }) => {
+            (Exit::BadInput, "use that name as the issuer")
+        }
+        Error::Provider(_) | Error::Keys(_) => {
+            (Exit::Failed, "contact the provider's administrator")
+        }
+    };
+    Failure::new(exit, "identity provider request failed", clean(&chain(&error))).with_hint(hint)
 }

@@ -2,73 +2,32 @@
 
 mod client;
 #[cfg(target_os = "linux")]
-pub mod services;
-pub mod setup;
+pub(crate) mod services;
+pub(crate) mod setup;
 
 use std::{
-    env,
-    ffi::OsString,
     fs, io,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use boss_base::{pki, tls::PeerCertificate};
-
-use crate::{
-    args::{MachineDirectory, Service},
-    failure::{Exit, Failure},
-};
-
-/// Additional directories to search for programs. Debian omits them from the `PATH` of non-root
-/// users.
-const SYSTEM_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
+use bossctl_args::{MachineDirectory, Service};
+use bossctl_runtime::{Exit, Failure};
 
 /// The directories of a machine.
 #[derive(Debug, Clone)]
-pub struct Machine {
+pub(crate) struct Machine {
     /// The directory with `server.toml`, `node.toml` and `tls/`.
-    pub config: PathBuf,
+    pub(crate) config: PathBuf,
     /// The directory with the server's data and the node's state.
-    pub data: PathBuf,
+    pub(crate) data: PathBuf,
     /// Whether these are the standard directories, which the systemd units use.
-    pub is_standard: bool,
-}
-
-impl Service {
-    /// All services, in start order.
-    pub const ALL: [Self; 2] = [Self::Server, Self::Node];
-
-    /// Returns the name used in the service's file names.
-    #[must_use]
-    pub fn short_name(self) -> &'static str {
-        match self {
-            Self::Server => "server",
-            Self::Node => "node",
-        }
-    }
-
-    /// Returns the name of the service's binary, systemd unit and package.
-    #[must_use]
-    pub fn binary_name(self) -> &'static str {
-        match self {
-            Self::Server => "boss-server",
-            Self::Node => "boss-node",
-        }
-    }
-
-    /// Returns the configuration key of the service's data directory.
-    fn data_key(self) -> &'static str {
-        match self {
-            Self::Server => "data_dir",
-            Self::Node => "state_dir",
-        }
-    }
+    pub(crate) is_standard: bool,
 }
 
 impl Machine {
     /// Resolves the directories from the command line.
-    pub fn from_args(directory: &MachineDirectory) -> Result<Self, Failure> {
+    pub(crate) fn from_args(directory: &MachineDirectory) -> Result<Self, Failure> {
         let Some(dir) = &directory.dir else {
             let config = "/etc/boss".into();
             let data = "/var/lib/boss".into();
@@ -81,7 +40,7 @@ impl Machine {
 
     /// Returns the command line of another command for the same machine, such as `cluster down`.
     #[must_use]
-    pub fn command_line(&self, subcommand: &str) -> String {
+    pub(crate) fn command_line(&self, subcommand: &str) -> String {
         if self.is_standard {
             format!("sudo bossctl {subcommand}")
         } else {
@@ -91,26 +50,26 @@ impl Machine {
 
     /// The cluster directory, with the CA. Only the machine that created the cluster has it.
     #[must_use]
-    pub fn cluster_directory(&self) -> PathBuf {
+    pub(crate) fn cluster_directory(&self) -> PathBuf {
         self.config.join("cluster")
     }
 
     /// A service's configuration file.
     #[must_use]
-    pub fn config_file(&self, service: Service) -> PathBuf {
+    pub(crate) fn config_file(&self, service: Service) -> PathBuf {
         self.config.join(format!("{}.toml", service.short_name()))
     }
 
     /// The services that have a configuration file.
     #[must_use]
-    pub fn services(&self) -> Vec<Service> {
+    pub(crate) fn services(&self) -> Vec<Service> {
         Service::ALL.into_iter().filter(|service| self.config_file(*service).exists()).collect()
     }
 
     /// Returns the value of a key such as `listen.api`. Also `None` if the file is missing or
     /// invalid, which the service itself reports.
     #[must_use]
-    pub fn setting(&self, service: Service, key: &str) -> Option<toml::Value> {
+    pub(crate) fn setting(&self, service: Service, key: &str) -> Option<toml::Value> {
         let table: toml::Table =
             fs::read_to_string(self.config_file(service)).ok()?.parse().ok()?;
         let root = toml::Value::Table(table);
@@ -119,33 +78,33 @@ impl Machine {
 
     /// Returns a string setting.
     #[must_use]
-    pub fn string_setting(&self, service: Service, key: &str) -> Option<String> {
+    pub(crate) fn string_setting(&self, service: Service, key: &str) -> Option<String> {
         self.setting(service, key)?.as_str().map(str::to_owned)
     }
 
     /// Returns a path setting, resolved relative to the configuration file.
     #[must_use]
-    pub fn path(&self, service: Service, key: &str) -> Option<PathBuf> {
+    pub(crate) fn path(&self, service: Service, key: &str) -> Option<PathBuf> {
         self.string_setting(service, key).map(|path| self.config.join(path))
     }
 
     /// Returns the service's data directory, or the default if it is not configured yet.
     #[must_use]
-    pub fn data_directory(&self, service: Service) -> PathBuf {
-        self.path(service, service.data_key())
+    pub(crate) fn data_directory(&self, service: Service) -> PathBuf {
+        self.path(service, data_key(service))
             .unwrap_or_else(|| self.data.join(service.short_name()))
     }
 
     /// A service's certificate.
     #[must_use]
-    pub fn certificate(&self, service: Service) -> Option<PeerCertificate> {
+    pub(crate) fn certificate(&self, service: Service) -> Option<PeerCertificate> {
         let pem = fs::read_to_string(self.path(service, "tls.certificate")?).ok()?;
         PeerCertificate::from_der(&pki::certificate_der(&pem).ok()?.into()).ok()
     }
 
     /// The cluster that the machine belongs to.
     #[must_use]
-    pub fn cluster_id(&self) -> Option<String> {
+    pub(crate) fn cluster_id(&self) -> Option<String> {
         let certificates = Service::ALL.into_iter().filter_map(|service| self.certificate(service));
         certificates
             .flat_map(|certificate| certificate.uris)
@@ -153,34 +112,21 @@ impl Machine {
     }
 }
 
-/// Returns the `PATH` for a server or an agent, so that it finds the programs that `doctor` finds.
-pub(crate) fn service_path() -> OsString {
-    let mut path =
-        env::var_os("PATH").filter(|path| !path.is_empty()).unwrap_or("/usr/bin:/bin".into());
-    path.push(format!(":{}", SYSTEM_PATH.join(":")));
-    path
-}
-
-/// Finds an executable next to this one, or else in the `PATH`.
-#[must_use]
-pub fn find_program(name: &str) -> Option<PathBuf> {
-    let exe_dir = env::current_exe().ok().and_then(|path| path.parent().map(Path::to_owned));
-    let path = env::var_os("PATH").unwrap_or_default();
-    let path_dirs = env::split_paths(&path).filter(|directory| directory.is_absolute());
-    let directories = exe_dir.into_iter().chain(path_dirs).chain(SYSTEM_PATH.map(PathBuf::from));
-    directories.map(|directory| directory.join(name)).find(|path| {
-        path.metadata()
-            .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
-    })
+/// Returns the configuration key of the service's data directory.
+fn data_key(service: Service) -> &'static str {
+    match service {
+        Service::Server => "data_dir",
+        Service::Node => "state_dir",
+    }
 }
 
 /// Whether this process is root.
 #[must_use]
-pub fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
 /// Returns a function that converts an I/O error on `path` into a failure.
-pub fn io_failure(path: &Path) -> impl FnOnce(io::Error) -> Failure + '_ {
+pub(crate) fn io_failure(path: &Path) -> impl FnOnce(io::Error) -> Failure + '_ {
     |error| Failure::new(Exit::Failed, format!("cannot use {}", path.display()), error)
 }

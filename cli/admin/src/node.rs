@@ -12,16 +12,11 @@ use boss_proto::{
     labels,
     v1::{JoinNodeRequest, JoinNodeResponse, JoinTokenContents},
 };
+use bossctl_args as args;
+use bossctl_bootstrap::provision::Joining;
+use bossctl_runtime::{Exit, Failure, Global, Session, output, terminal};
 
-use super::joining::{ACTION, client, join_failure, read_token};
-use crate::{
-    args::{self, Global},
-    failure::{Exit, Failure},
-    output,
-    provision::Joining,
-    session::Session,
-    terminal,
-};
+use crate::joining::{ACTION, client, join_failure, read_token};
 
 pub(super) async fn run(args: args::Node, global: &Global) -> Result<Exit, Failure> {
     match args {

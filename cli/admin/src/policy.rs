@@ -9,15 +9,8 @@ use boss_proto::{
     manifest,
     v1::{self, ConfigMap, Namespace, Object, object::Body},
 };
-
-use super::manifests;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output::clean,
-    session::NAMESPACE_DEFAULT,
-    terminal,
-};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, NAMESPACE_DEFAULT, manifests, output::clean, terminal};
 
 /// The policies and the other objects in the files.
 #[derive(Default)]
@@ -26,7 +19,8 @@ struct Files {
     objects: Vec<Object>,
 }
 
-pub(super) fn run(args: args::Policy) -> Result<Exit, Failure> {
+/// Tests admission policies without a cluster.
+pub fn run(args: args::Policy) -> Result<Exit, Failure> {
     let args::Policy::Test(args) = args;
     let files = read(&args)?;
     if files.policies.is_empty() && args.profile.is_none() {

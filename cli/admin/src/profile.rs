@@ -4,13 +4,8 @@ use std::{fs, io, path::Path};
 
 use boss_client::{Client, Config, Endpoint, Error};
 use boss_proto::v1::CollectProfileRequest;
-
-use crate::{
-    args::{Global, profile::Profile},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use bossctl_args::Profile;
+use bossctl_runtime::{Exit, Failure, Global, Session, terminal};
 
 const ACTION: &str = "cannot collect the profile";
 /// Far above the size of any real profile.

@@ -22,14 +22,8 @@ use boss_proto::{
     object::Resource,
     v1::{ObjectMeta, SealingKey, Secret},
 };
-
-use crate::{
-    args::{self, Global, Secrets},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::{self as args, Secrets};
+use bossctl_runtime::{Exit, Failure, Global, Session, output, terminal};
 
 /// The annotation that asks the leader for the next key.
 const ROTATE_ANNOTATION: &str = "boss.dev/rotate";

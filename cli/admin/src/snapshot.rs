@@ -20,14 +20,8 @@ use boss_raft::{
     Member,
     backup::{self, BadSnapshot, Restore, RestoreError, SalvageError, SnapshotSummary},
 };
-
-use crate::{
-    args::{Global, ReportFormat, RestoreSnapshot, Snapshot},
-    failure::{Exit, Failure, chain},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::{ReportFormat, RestoreSnapshot, Snapshot};
+use bossctl_runtime::{Exit, Failure, Global, Session, chain, output, terminal};
 
 pub(super) async fn run(args: Snapshot, global: &Global) -> Result<Exit, Failure> {
     if let Snapshot::Save { file, .. } = &args

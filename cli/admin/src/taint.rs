@@ -6,15 +6,9 @@ use boss_proto::{
     kind::Kind,
     v1::{self, Taint, object::Body},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 use serde_json::json;
-
-use super::target;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// The maximum number of attempts when other writers change the node between our read and our
 /// write.

@@ -7,17 +7,12 @@ use boss_gateway::tokens::is_complete_jti;
 use boss_proto::v1::{
     self, TokenServiceAccount, TokenUser, create_token_request::Subject, revoke_request::Target,
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
-use super::{
+use crate::{
     cluster::join_tokens,
     id_prefix::{self, PrefixError},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
 };
 
 pub(super) async fn run(args: args::Tokens, session: &Session) -> Result<Exit, Failure> {

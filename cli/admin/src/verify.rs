@@ -20,14 +20,10 @@ use boss_verify::{
     run::{self, Plan, Report, Scratch, Target},
     workload::Stop,
 };
+use bossctl_args::{self as args, Faults};
+use bossctl_runtime::{Exit, Failure, Global, Session, terminal};
 
 use self::faults::{ApiObserver, Hook};
-use crate::{
-    args::{self, Faults, Global},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// The longest single run. The clients' history is kept in memory.
 const DURATION_MAX: Duration = Duration::from_secs(10 * 60);

@@ -4,10 +4,11 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 
-use crate::commands::DetachKeys;
+use crate::DetachKeys;
 
 /// Commands that outlive bossctl.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "clap can turn the comment of a flattened field into help text")]
 pub enum Commands {
     /// Start a command, print its output, and exit with its exit code
     #[command(

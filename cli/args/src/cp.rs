@@ -86,11 +86,11 @@ pub struct PortForward {
 
 /// A local port and the pod's port that it forwards to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ports {
+pub struct Ports {
     /// The local port, or 0 for any free one.
-    pub(crate) local: u16,
+    pub local: u16,
     /// The port in the pod.
-    pub(crate) remote: u16,
+    pub remote: u16,
 }
 
 impl FromStr for Ports {

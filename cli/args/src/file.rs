@@ -6,6 +6,7 @@ use super::cp::Location;
 
 /// The subcommands of `bossctl file`.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "clap can turn the comment of a flattened field into help text")]
 pub enum File {
     /// Print a file
     #[command(alias = "cat")]

@@ -5,9 +5,10 @@
 
 use std::ffi::OsString;
 
+use bossctl_runtime::Global;
 use clap::{Args, Command, FromArgMatches};
 
-use super::{Apply, Cli, Delete, Exec, Fork, Get, Global, Logs, NamedPods, RemovePods, Run};
+use super::{Apply, Cli, Delete, Exec, Fork, Get, Logs, NamedPods, RemovePods, Run};
 
 type AddOptions = fn(Command) -> Command;
 

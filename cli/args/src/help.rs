@@ -5,15 +5,13 @@ mod examples;
 
 use std::{ffi::OsString, fmt::Write};
 
+use bossctl_runtime::GLOBAL_OPTIONS;
 use clap::{
     Command, CommandFactory, FromArgMatches, Parser, builder::styling::Style, error::ErrorKind,
 };
 
 use super::Cli;
 use examples::{EXAMPLES, Example};
-
-/// The heading of the options that every command takes.
-pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 
 /// The help headings and their commands. Ungrouped commands are listed last.
 const GROUPS: [(&str, &str); 7] = [
@@ -148,7 +146,6 @@ fn render_groups(root: &Command) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         // Every second part is inside quotes.
@@ -232,7 +229,7 @@ mod tests {
     #[test]
     fn run_h_sets_the_host_name_or_shows_help_without_a_value() {
         for line in ["bossctl run -h db debian", "bossctl run -ih db debian ls -h"] {
-            let args::Command::Run(run) = parse(line).unwrap().command else { panic!("{line}") };
+            let crate::Command::Run(run) = parse(line).unwrap().command else { panic!("{line}") };
             assert_eq!(run.settings.hostname.as_deref(), Some("db"));
         }
         for line in ["bossctl run -h", "bossctl -n a run --rm -h", "bossctl run --help"] {
@@ -255,7 +252,7 @@ mod tests {
         let run = |line: &str| {
             let parsed = Cli::parse_line(line.split(' ').map(OsString::from).collect());
             parsed.map(|cli| match cli.command {
-                crate::args::Command::Run(run) => run,
+                crate::Command::Run(run) => run,
                 other => panic!("{other:?}"),
             })
         };

@@ -12,13 +12,13 @@ pub struct DetachKeys {
 
 impl DetachKeys {
     /// An empty sequence, which disables detaching.
-    pub(in crate::commands) fn none() -> Self {
+    pub fn none() -> Self {
         Self { sequence: Vec::new(), matched: 0 }
     }
 
     /// Returns the input to forward, and whether the sequence is complete. A prefix of the sequence
     /// is held back until the next key rules out a match.
-    pub(in crate::commands) fn scan(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
+    pub fn scan(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
         // Piped files also pass through here, so avoid scanning them byte by byte.
         if self.sequence.is_empty() {
             return (input.to_vec(), false);

@@ -1,5 +1,9 @@
-//! The command line: the global options and the list of commands. Each group of commands has its
-//! arguments in a submodule.
+//! The command line of `bossctl`: the list of commands, their arguments and their help. Each group
+//! of commands has its arguments in a module. This crate only parses, and runs no command.
+//!
+//! clap turns the doc comments of commands and arguments into the text of `--help`.
+
+#![warn(missing_docs)]
 
 mod audit;
 mod auth;
@@ -7,51 +11,52 @@ mod bench;
 mod build;
 mod certs;
 mod cluster;
-pub(crate) mod command;
+mod command;
 mod context;
-pub(crate) mod cp;
+mod cp;
 mod dev;
+mod disconnect;
 mod edit;
 mod egress;
-pub(crate) mod file;
+mod file;
 mod frequent;
-pub(crate) mod gc;
+mod gc;
 mod help;
-pub(crate) mod history;
+mod history;
 mod image;
+mod keys;
 mod label;
 mod lifetime;
 mod login;
 mod machine;
 mod maintenance;
-pub(crate) mod mcp;
+mod mcp;
 mod node;
 mod pod_snapshot;
 mod policy;
 mod pool;
-pub(crate) mod profile;
+mod profile;
 mod queue;
 mod read;
 mod resize;
 mod run;
 mod schema;
 mod secret;
-pub(crate) mod serve;
+mod serve;
 mod snapshot;
-pub(crate) mod ssh;
+mod ssh;
 mod token;
-pub(crate) mod ui;
-pub(crate) mod url;
-pub(crate) mod usage;
+mod ui;
+mod url;
+mod usage;
 mod verify;
 mod volume;
 mod wait;
 mod workload;
 mod write;
 
-use std::{path::PathBuf, time::Duration};
-
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use bossctl_runtime::{EXIT_CODES, Global};
+use clap::{Parser, Subcommand, ValueEnum};
 
 pub use self::{
     audit::{Audit, SearchAudit},
@@ -60,22 +65,31 @@ pub use self::{
     build::Build,
     certs::{Certs, IssueCertificate, RenewCertificate, RevokeCertificates, RotateCa},
     cluster::{Add, Cluster, Init, Join, JoinToken, Remove, Replace, StatusFormat, Token},
+    command::{CommandRef, Commands, ContainerRef, ListCommands, RunCommand},
     context::{Context, SetContext},
+    cp::{Cp, Location, PortForward, Ports},
     dev::{Dev, DevDirectory, DevOptions, Up},
+    disconnect::OnDisconnect,
     edit::Edit,
     egress::{Egress, Outbound},
+    file::File,
+    gc::Gc,
+    history::History,
     image::{
         Image, ImportImages, ListImages, NodeSelection, PrepareImages, PruneImages, PullImage,
         RemoveImages,
     },
+    keys::DetachKeys,
     label::Label,
     lifetime::{Extend, Lifetime, Move, NamedPods, OnExpiry, Suspend},
     login::Login,
     machine::{ClusterDown, ClusterUp, Doctor, DoctorScope, MachineDirectory, Service},
     maintenance::{Cordon, Drain, Taint},
+    mcp::Mcp,
     node::{AutoscaleNodes, JoinNode, Node},
     pod_snapshot::{CreateSnapshot, Fork, PodSnapshot},
     policy::{Policy, TestPolicy},
+    profile::Profile,
     queue::Queue,
     read::{Describe, Diff, Events, Exec, Get, Lock, LockGuard, Logs, Selection, Watch, Why},
     resize::Resize,
@@ -85,8 +99,13 @@ pub use self::{
     },
     schema::Explain,
     secret::{CreateSecret, Secrets},
+    serve::Serve,
     snapshot::{RestoreSnapshot, ServerConfig, Snapshot},
+    ssh::Ssh,
     token::{CreateToken, RevokeSubject, RevokeToken, Tokens},
+    ui::Ui,
+    url::Url,
+    usage::{Df, Time, Usage, UsageFormat},
     verify::{Faults, Verify},
     volume::{
         CloneVolume, ListVolumes, MoveVolume, PurgeVolumes, RestoreVolume, SnapshotVolume, Volume,
@@ -98,8 +117,6 @@ pub use self::{
     },
     write::{Apply, Cascade, Delete, DryRun, ManifestFiles, Patch, PatchType, Txn},
 };
-use crate::failure::EXIT_CODES;
-use help::GLOBAL_OPTIONS;
 
 /// Manage a Boss cluster and the sandboxes that run on it.
 #[derive(Debug, Parser)]
@@ -111,40 +128,6 @@ pub struct Cli {
     /// The command to run.
     #[command(subcommand)]
     pub command: Command,
-}
-
-/// Options of every command.
-#[derive(Debug, Clone, Args)]
-pub struct Global {
-    /// Path of the configuration file with the contexts [default: ~/.boss/config]
-    #[arg(long, env = "BOSS_CONFIG", global = true, help_heading = GLOBAL_OPTIONS, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Context to use instead of the current one
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "NAME")]
-    pub context: Option<String>,
-    /// API servers to use instead of the context's, separated by commas
-    #[arg(
-        long,
-        env = "BOSS_API_SERVER",
-        global = true, help_heading = GLOBAL_OPTIONS,
-        value_name = "HOST:PORT",
-        value_delimiter = ','
-    )]
-    pub server: Vec<String>,
-    /// Namespace [default: the context's, else `default`]
-    #[arg(short, long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "NAME")]
-    pub namespace: Option<String>,
-    /// Timeout of an API call, including retries [default: 30s]
-    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "TIME", value_parser = humantime::parse_duration)]
-    pub timeout: Option<Duration>,
-}
-
-impl Global {
-    /// Returns the timeout of an API call.
-    #[must_use]
-    pub fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(Duration::from_secs(30))
-    }
 }
 
 /// A bossctl command.
@@ -189,18 +172,18 @@ pub enum Command {
     #[command(subcommand)]
     Top(Top),
     /// Show the CPU time, memory and storage that namespaces have consumed
-    Usage(usage::Usage),
+    Usage(Usage),
     /// Show what takes disk space on nodes, and how to free it
-    Df(usage::Df),
+    Df(Df),
     /// Show what happened to the sandboxes of the last seven days, including deleted ones
-    History(history::History),
+    History(History),
     /// Alias for `top pods`
     #[command(hide = true)]
     Stats(TopPods),
     /// Remove pods that are not running, with their files
     Rm(RemovePods),
     /// Remove the pods that stopped or exited some time ago, with their files
-    Gc(gc::Gc),
+    Gc(Gc),
     /// Show pods in full, as JSON
     Inspect(Inspect),
     /// Create or update objects from manifests
@@ -252,25 +235,25 @@ pub enum Command {
     /// Run a command in a running pod, and exit with its exit code
     Exec(Exec),
     /// Connect to a pod with SSH, or set up ssh, scp, rsync, git and editors to reach pods
-    Ssh(ssh::Ssh),
+    Ssh(Ssh),
     /// Run and manage commands in a pod that outlive the connection
     #[command(name = "command", subcommand)]
-    Commands(command::Commands),
+    Commands(Commands),
     /// Read, write, list and watch files in a pod
     #[command(subcommand)]
-    File(file::File),
+    File(File),
     /// Copy files and directories to and from a pod
-    Cp(cp::Cp),
+    Cp(Cp),
     /// Forward ports to a pod, workload or Service, or back
-    PortForward(cp::PortForward),
+    PortForward(PortForward),
     /// Print a signed link to an HTTP port of a pod or Service
-    Url(url::Url),
+    Url(Url),
     /// Serve the APIs of Docker, E2B, BoxRun and fast-sandbox on this machine
-    Serve(serve::Serve),
+    Serve(Serve),
     /// Open the web console in a browser
-    Ui(ui::Ui),
+    Ui(Ui),
     /// Run an MCP server on standard input and output that gives an AI agent sandboxes as tools
-    Mcp(mcp::Mcp),
+    Mcp(Mcp),
     /// Run a local command while holding a Lease, and exit with its exit code
     #[cfg(target_os = "linux")]
     Lock(Lock),
@@ -323,7 +306,7 @@ pub enum Command {
     #[command(subcommand)]
     Audit(Audit),
     /// Save a CPU or heap profile of a server or agent, in pprof format
-    Profile(profile::Profile),
+    Profile(Profile),
     /// Test admission policies offline
     #[command(subcommand)]
     Policy(Policy),

@@ -67,6 +67,29 @@ pub enum Service {
     Node,
 }
 
+impl Service {
+    /// All services, in start order.
+    pub const ALL: [Self; 2] = [Self::Server, Self::Node];
+
+    /// Returns the name used in the service's file names.
+    #[must_use]
+    pub fn short_name(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Node => "node",
+        }
+    }
+
+    /// Returns the name of the service's binary, systemd unit and package.
+    #[must_use]
+    pub fn binary_name(self) -> &'static str {
+        match self {
+            Self::Server => "boss-server",
+            Self::Node => "boss-node",
+        }
+    }
+}
+
 /// Options of `doctor`.
 #[derive(Debug, Clone, Args)]
 pub struct Doctor {

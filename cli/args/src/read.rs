@@ -2,13 +2,11 @@
 
 use std::path::PathBuf;
 
+use bossctl_runtime::output::{Format, Layout, Path};
 use clap::Args;
 
 use super::{ReportFormat, run::DETACH_KEYS, write::FIELD_MANAGER};
-use crate::{
-    commands::{DetachKeys, OnDisconnect},
-    output::{Format, Layout, Path},
-};
+use crate::{DetachKeys, OnDisconnect};
 
 /// The arguments of `bossctl get`.
 #[derive(Debug, Clone, Args)]

@@ -3,13 +3,11 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use bossctl_runtime::output::Format;
 use clap::{Arg, ArgAction, Args, Subcommand, builder::ArgPredicate};
 
 use super::DryRun;
-use crate::{
-    commands::{DetachKeys, OnDisconnect},
-    output::Format,
-};
+use crate::{DetachKeys, OnDisconnect};
 
 /// Docker's default detach sequence.
 pub(super) const DETACH_KEYS: &str = "ctrl-p,ctrl-q";
@@ -215,7 +213,7 @@ pub struct Ps {
     pub filter: Vec<String>,
     /// Format with a Go template, as in Docker: '{{.Names}}', 'table {{.Names}}\t{{.Status}}' or json
     #[arg(long, value_name = "TEMPLATE")]
-    pub format: Option<crate::output::GoTemplate>,
+    pub format: Option<bossctl_runtime::output::GoTemplate>,
     /// Across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
@@ -346,5 +344,5 @@ pub struct Inspect {
     pub references: Vec<String>,
     /// Format with a Go template: '{{.status.podIP}}', or Docker's '{{.State.Status}}'
     #[arg(short, long, value_name = "TEMPLATE")]
-    pub format: Option<crate::output::GoTemplate>,
+    pub format: Option<bossctl_runtime::output::GoTemplate>,
 }

@@ -59,7 +59,7 @@ pub struct Serve {
 /// Parses `--class`. The servers never see an alias that is given here, so they cannot warn about it.
 fn parse_class(text: &str) -> Result<SandboxClass, String> {
     if let Some(warning) = SandboxClass::alias_warning(text) {
-        crate::terminal::note(&format!("Warning: {warning}"));
+        bossctl_runtime::terminal::note(&format!("Warning: {warning}"));
     }
     Settings::parse_class(text)
 }

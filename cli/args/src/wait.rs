@@ -2,9 +2,8 @@
 
 use std::{path::PathBuf, str::FromStr};
 
+use bossctl_runtime::output::Path;
 use clap::Args;
-
-use crate::output::Path;
 
 /// The objects to wait for, and the goal.
 #[derive(Debug, Clone, Args)]

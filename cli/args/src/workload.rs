@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use bossctl_runtime::output::Format;
 use clap::{Args, Subcommand};
 
 use super::{DryRun, ManifestFiles, selector};
-use crate::output::Format;
 
 /// The subcommands of `bossctl rollout`.
 #[derive(Debug, Clone, Subcommand)]

@@ -206,26 +206,6 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// Returns the default options, with no objects selected.
-    #[must_use]
-    pub fn with_defaults() -> Self {
-        Self {
-            references: Vec::new(),
-            files: Vec::new(),
-            labels: None,
-            fields: None,
-            all: false,
-            cascade: Cascade::default(),
-            dry_run: DryRun::default(),
-            no_wait: false,
-            wait: None,
-            force: false,
-            wait_timeout: Duration::from_secs(120),
-            grace_period: None,
-            ignore_not_found: false,
-        }
-    }
-
     /// Returns whether the objects are selected by the servers instead of being named.
     #[must_use]
     pub fn uses_selector(&self) -> bool {

@@ -30,7 +30,7 @@ impl Histogram {
     }
 
     /// Adds everything that another histogram has recorded.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.micros.add(&other.micros).expect("the histogram grows as needed");
         self.max = self.max.max(other.max);
     }
@@ -49,7 +49,7 @@ impl Histogram {
 
     /// Returns the quantile for `fraction` (0 to 1), or zero if nothing was recorded.
     #[must_use]
-    pub fn quantile(&self, fraction: f64) -> Duration {
+    pub(crate) fn quantile(&self, fraction: f64) -> Duration {
         Duration::from_micros(self.micros.value_at_quantile(fraction)).min(self.max)
     }
 }

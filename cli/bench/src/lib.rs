@@ -1,5 +1,10 @@
 //! A load generator and its statistics. The driver is independent of the protocol, so that other
 //! tools can run the same load against other systems.
+//!
+//! It knows nothing of the command line: `bossctl bench` and `boss-bench` choose the load and print
+//! the results.
+
+#![warn(missing_docs)]
 
 mod boss;
 mod fan_out;

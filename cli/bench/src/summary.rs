@@ -26,7 +26,7 @@ impl WorkerStats {
     }
 
     /// Adds the results of another worker.
-    pub fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         self.latencies.merge(&other.latencies);
         for (kind, count) in other.errors {
             *self.errors.entry(kind).or_default() += count;

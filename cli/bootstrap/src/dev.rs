@@ -19,7 +19,7 @@ mod process;
 mod records;
 pub mod shell_image;
 
-pub use binaries::Binaries;
+pub use binaries::{Binaries, find_program, service_path};
 pub use health::{Health, ready};
 #[cfg(target_os = "linux")]
 pub use local::{Local, Member, Role, Stopped, mark_initialized, members, stop, was_stopped};
@@ -154,3 +154,7 @@ fn indent(lines: &[String]) -> String {
     }
     lines.iter().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")
 }
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests;

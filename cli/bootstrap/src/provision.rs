@@ -28,7 +28,7 @@ pub use plan::{
 };
 
 /// The version of the directory layout that this binary reads and writes.
-pub const FORMAT: u32 = 1;
+const FORMAT: u32 = 1;
 /// The file that marks a cluster directory and describes the cluster.
 const CLUSTER_FILE: &str = "cluster.toml";
 /// Locked by commands that start or stop a local cluster. The only file allowed in a directory

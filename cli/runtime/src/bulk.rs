@@ -11,27 +11,28 @@ use boss_proto::{
 };
 use futures_util::{Stream, StreamExt, stream};
 
-use crate::session::Session;
+use crate::Session;
 
 /// The most concurrent requests. More would only queue at the server.
 const CONCURRENCY_MAX: usize = 64;
 
 /// A stream for writes that do not depend on each other.
-pub(super) struct Writes {
+pub struct Writes {
     stream: WriteStream,
     /// Owns the stream's tasks, which are cancelled on drop.
     tasks: Tasks,
 }
 
 impl Writes {
-    pub(super) fn open(session: &Session) -> Self {
+    /// Opens a stream whose responses include the written objects.
+    pub fn open(session: &Session) -> Self {
         let tasks = Tasks::new();
         let options = WriteStreamOptions { return_objects: true, ..WriteStreamOptions::default() };
         Self { stream: session.client.write_stream(&tasks, options), tasks }
     }
 
     /// Sends all operations, and returns their pending responses in order.
-    pub(super) async fn send(&self, operations: Vec<Operation>) -> Vec<Pending> {
+    pub async fn send(&self, operations: Vec<Operation>) -> Vec<Pending> {
         let mut pending = Vec::with_capacity(operations.len());
         for operation in operations {
             pending.push(Pending(self.stream.send(operation).await));
@@ -47,19 +48,17 @@ impl Drop for Writes {
 }
 
 /// A write that awaits its response.
-pub(super) struct Pending(Result<PendingWrite, Error>);
+pub struct Pending(Result<PendingWrite, Error>);
 
 impl Pending {
-    pub(super) async fn response(self) -> Result<Option<Outcome>, Error> {
+    /// Waits until the servers have applied or rejected the write.
+    pub async fn response(self) -> Result<Option<Outcome>, Error> {
         Ok(self.0?.answer().await?.outcome)
     }
 }
 
 /// Sends a request for each item, several at a time, and yields the responses in order.
-pub(super) fn request_each<T, R, F>(
-    items: Vec<T>,
-    request: impl FnMut(T) -> F,
-) -> impl Stream<Item = R>
+pub fn request_each<T, R, F>(items: Vec<T>, request: impl FnMut(T) -> F) -> impl Stream<Item = R>
 where
     F: Future<Output = R>,
 {
@@ -68,7 +67,7 @@ where
 
 /// Splits items into ordered batches of independent writes: adjacent objects of one kind and
 /// namespace. An item without a key, or a repeated object, starts a new batch.
-pub(super) fn batches<T>(items: Vec<T>, key: impl Fn(&T) -> Option<Key>) -> Vec<Vec<T>> {
+pub fn batches<T>(items: Vec<T>, key: impl Fn(&T) -> Option<Key>) -> Vec<Vec<T>> {
     let mut groups: Vec<Vec<T>> = Vec::new();
     let mut names = BTreeSet::new();
     let mut previous_scope = None;
@@ -89,7 +88,7 @@ pub(super) fn batches<T>(items: Vec<T>, key: impl Fn(&T) -> Option<Key>) -> Vec<
 }
 
 /// Returns whether every further request would fail in the same way.
-pub(super) fn is_fatal(error: &Error) -> bool {
+pub fn is_fatal(error: &Error) -> bool {
     matches!(
         error,
         Error::Unavailable(_)

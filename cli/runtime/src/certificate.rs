@@ -8,8 +8,7 @@ use std::{
 };
 
 use boss_base::tls::{Files, renewal};
-
-use crate::context::Context;
+use bossctl_bootstrap::context::Context;
 
 /// Returns the paths of the TLS files, if the context authenticates with a certificate.
 #[must_use]
@@ -25,7 +24,7 @@ pub fn replace(files: &Files, certificate_pem: &str, key_pem: &str) -> io::Resul
 }
 
 /// Completes a replacement that a killed command left unfinished, or waits for one in progress.
-pub fn recover(files: &Files) -> io::Result<()> {
+pub(crate) fn recover(files: &Files) -> io::Result<()> {
     if !renewal::is_installing(files)? {
         return Ok(());
     }

@@ -76,7 +76,7 @@ pub(crate) fn is_namespaced(of: Kind) -> bool {
 }
 
 /// Gives a custom object from a manifest its kind. A definition also applies to later manifests.
-pub(crate) fn resolve(object: &mut v1::Object) -> Result<(), String> {
+pub fn resolve(object: &mut v1::Object) -> Result<(), String> {
     if let Some(definition) = definition_in(object) {
         let mut declared = DECLARED.lock().unwrap_or_else(PoisonError::into_inner);
         declared.retain(|other| other.name() != definition.name());

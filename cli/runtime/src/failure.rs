@@ -2,7 +2,9 @@
 
 use std::fmt::{self, Display};
 
-use crate::{context, dev, output::clean, provision};
+use bossctl_bootstrap::{context, dev, provision};
+
+use crate::output::clean;
 
 /// A command's exit status. The codes are documented in `bossctl --help` and never change their
 /// meaning.

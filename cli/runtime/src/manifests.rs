@@ -1,4 +1,4 @@
-//! Finds and reads the manifests that a command line names, without contacting a cluster.
+//! Finds and reads the manifests that a command line names, and fills in their namespaces.
 
 use std::{
     collections::BTreeSet,
@@ -9,26 +9,65 @@ use std::{
 
 use boss_base::{files, text};
 use boss_gateway::manifests::{self, Parsed};
-use boss_proto::{limits::MANIFEST_BYTES_MAX, manifest::Manifest, v1};
+use boss_proto::{key::Key, kind::Kind, limits::MANIFEST_BYTES_MAX, manifest::Manifest, v1};
 
-use crate::{
-    failure::{Exit, Failure, chain},
-    terminal,
-};
+use crate::{Exit, Failure, Session, chain, terminal};
 
 /// The extensions of the files in a directory that are treated as manifests.
 const EXTENSIONS: &[&str] = &["yaml", "yml", "json"];
 
 /// Reads the manifests of these paths, in order. Each error is a separate item, so that one bad
 /// file does not hide the others. A file with any error yields no manifest at all.
-pub(super) fn read(paths: &[PathBuf]) -> Vec<Result<Manifest, Failure>> {
+pub fn read(paths: &[PathBuf]) -> Vec<Result<Manifest, Failure>> {
     reject_conflicting_duplicates(read_all(paths))
+}
+
+/// Fills in the object's namespace and returns its key.
+pub fn resolve_key(object: &mut v1::Object, session: &Session) -> Result<Key, Failure> {
+    let action = "cannot use a manifest";
+    let kind = object.kind().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))?;
+    let metadata =
+        object.metadata_mut().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))?;
+    let action = format!("cannot use the manifest of {}/{}", kind.plural(), metadata.name);
+    if metadata.name.is_empty() {
+        return Err(Failure::bad_input(action, "metadata.name is missing"));
+    }
+    resolve_namespace(kind, metadata, session, &action)?;
+    object.key().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))
+}
+
+/// Fills in the namespace of an object that may have no name yet.
+pub fn resolve_namespace(
+    kind: Kind,
+    metadata: &mut v1::ObjectMeta,
+    session: &Session,
+    action: &str,
+) -> Result<(), Failure> {
+    match (crate::discovery::is_namespaced(kind), metadata.namespace.is_empty()) {
+        (true, true) => metadata.namespace.clone_from(&session.namespace),
+        (true, false) if session.namespace_given && metadata.namespace != session.namespace => {
+            let reason = format!(
+                "metadata.namespace is {:?}, but the command line specifies {:?}",
+                metadata.namespace, session.namespace
+            );
+            return Err(Failure::bad_input(action, reason)
+                .with_hint("omit --namespace, or remove the namespace from the manifest"));
+        }
+        (false, false) => {
+            return Err(Failure::bad_input(
+                action,
+                "metadata.namespace: this kind is not namespaced",
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Expands each path to the directories below it, at any depth, that contain manifests. Hidden
 /// directories and links to directories are skipped. A path without any manifest is kept, so that
 /// reading it reports the error.
-pub(super) fn expand_recursively(paths: &[PathBuf]) -> Vec<PathBuf> {
+pub fn expand_recursively(paths: &[PathBuf]) -> Vec<PathBuf> {
     let expand = |path: &PathBuf| {
         let dirs = if path.is_dir() { dirs_with_manifests(path) } else { Vec::new() };
         if dirs.is_empty() { vec![path.clone()] } else { dirs }
@@ -92,7 +131,7 @@ fn read_all(paths: &[PathBuf]) -> Vec<Result<Manifest, Failure>> {
 }
 
 /// Like `read`, but returns only the objects.
-pub(super) fn objects(paths: &[PathBuf]) -> Vec<Result<v1::Object, Failure>> {
+pub fn objects(paths: &[PathBuf]) -> Vec<Result<v1::Object, Failure>> {
     let object = |read: Result<Manifest, Failure>| read.map(|manifest| manifest.object);
     read(paths).into_iter().map(object).collect()
 }
@@ -181,7 +220,7 @@ fn read_action(path: &Path) -> String {
 }
 
 /// Reads a user-written text file, or standard input for `-`.
-pub(super) fn read_text(path: &Path) -> io::Result<String> {
+pub fn read_text(path: &Path) -> io::Result<String> {
     let bytes = if path == Path::new("-") {
         read_input()?
     } else {

@@ -17,7 +17,7 @@ mod table;
 
 pub use boss_gateway::manifests::diff::{Side, diff};
 pub use boss_kubernetes::columns::{age, clean, event::last_seen, node::node_is_ready, rfc3339};
-pub use describe::{APPLIED_FIELDS, describe};
+pub use describe::describe;
 pub use go_template::GoTemplate;
 pub use jsonpath::{Path, plain as plain_value};
 pub use layout::{Layout, columns, fill, sort, values_at};

@@ -8,7 +8,7 @@ use boss_proto::{
 
 /// Returns the selector for an object's pods, or `None` if it has no pods.
 /// Forks of those pods have the same labels, and are left out.
-pub(super) fn labels(object: &Object) -> Option<String> {
+pub fn labels(object: &Object) -> Option<String> {
     let labels = selector_of(object)?;
     Some(if labels.is_empty() { format!("!{DETACHED}") } else { format!("{labels},!{DETACHED}") })
 }

@@ -16,15 +16,9 @@ use boss_client::{
     sandbox::Progress,
 };
 use boss_proto::v1;
+use bossctl_bootstrap::context::{self, Contexts};
 
-use crate::{
-    args::Global,
-    certificate,
-    context::{self, Contexts},
-    failure::{Exit, Failure},
-    output::clean,
-    terminal,
-};
+use crate::{Exit, Failure, Global, certificate, output::clean, terminal};
 
 /// The namespace used when none is specified.
 pub const NAMESPACE_DEFAULT: &str = "default";
@@ -211,6 +205,13 @@ pub fn reject_blank_namespace(global: &Global) -> Result<(), Failure> {
 
 fn is_blank(text: &str) -> bool {
     text.trim().is_empty()
+}
+
+/// Identifies this process as the holder of a Lease.
+#[must_use]
+pub fn holder_identity() -> String {
+    let machine = rustix::system::uname();
+    format!("{}/{}", machine.nodename().to_string_lossy(), std::process::id())
 }
 
 /// Returns the path of the configuration file.

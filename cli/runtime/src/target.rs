@@ -2,15 +2,17 @@
 //! `pods/web nodes/n1`. Only the submodules contact the servers.
 
 mod choice;
+mod fetch;
 mod pod_choice;
 
 use boss_proto::{key::Key, kind::Kind};
 
-pub(super) use self::{
+pub use self::{
     choice::{ObjectSelection, for_each},
+    fetch::{fetch, fetch_at, fetch_pod},
     pod_choice::{best_pod, kind_and_name, pods_of_workload, running_pod},
 };
-use crate::{failure::Failure, session::Session};
+use crate::{Failure, Session};
 
 /// The kinds that `all` expands to: pods, workloads and Services.
 const ALL: [Kind; 8] = [
@@ -26,7 +28,7 @@ const ALL: [Kind; 8] = [
 
 /// The objects that a command line refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Target {
+pub enum Target {
     /// All objects of these kinds.
     All(Vec<Kind>),
     /// These objects, in this order.
@@ -34,7 +36,7 @@ pub(super) enum Target {
 }
 
 /// Parses `KIND`, `KIND NAME...` or `KIND/NAME...`. Several kinds are separated by commas.
-pub(super) fn parse(args: &[String]) -> Result<Target, Failure> {
+pub fn parse(args: &[String]) -> Result<Target, Failure> {
     if args.iter().any(|word| word.contains('/')) {
         let named = args.iter().map(|word| match word.split_once('/') {
             Some((kind, name)) => {
@@ -67,7 +69,7 @@ pub(super) fn parse(args: &[String]) -> Result<Target, Failure> {
 }
 
 /// Returns the single kind, for commands that cannot handle several.
-pub(super) fn single_kind(kinds: &[Kind]) -> Result<Kind, Failure> {
+pub fn single_kind(kinds: &[Kind]) -> Result<Kind, Failure> {
     match kinds {
         [kind] => Ok(*kind),
         _ => Err(Failure::bad_input(
@@ -78,12 +80,12 @@ pub(super) fn single_kind(kinds: &[Kind]) -> Result<Kind, Failure> {
 }
 
 /// Returns the pod name in `web` or in `pods/web`, the form that `get -o name` prints.
-pub(super) fn pod(text: &str) -> Result<String, Failure> {
+pub fn pod(text: &str) -> Result<String, Failure> {
     named(Kind::Pod, text)
 }
 
 /// Returns the name in `NAME` or `KIND/NAME`, where the kind must be the expected one.
-pub(super) fn named(expected: Kind, text: &str) -> Result<String, Failure> {
+pub fn named(expected: Kind, text: &str) -> Result<String, Failure> {
     if !text.contains('/') {
         return Ok(text.to_owned());
     }
@@ -97,7 +99,7 @@ pub(super) fn named(expected: Kind, text: &str) -> Result<String, Failure> {
 
 /// Rejects `--namespace` for a cluster-scoped kind. Ignoring it would change or delete more than
 /// the user intended.
-pub(super) fn reject_namespace(kind: Kind, session: &Session) -> Result<(), Failure> {
+pub fn reject_namespace(kind: Kind, session: &Session) -> Result<(), Failure> {
     if kind.is_namespaced() || !session.namespace_given {
         return Ok(());
     }
@@ -106,7 +108,7 @@ pub(super) fn reject_namespace(kind: Kind, session: &Session) -> Result<(), Fail
 }
 
 /// Formats the object as command-line arguments, with `-n` if needed.
-pub(super) fn to_args(key: &Key, session: &Session) -> String {
+pub fn to_args(key: &Key, session: &Session) -> String {
     let args = format!("{} {}", key.kind.plural(), key.name);
     let needs_namespace = session.namespace_given || key.namespace != session.namespace;
     if key.kind.is_namespaced() && needs_namespace {
@@ -117,7 +119,7 @@ pub(super) fn to_args(key: &Key, session: &Session) -> String {
 }
 
 /// Parses a reference to exactly one object.
-pub(super) fn parse_one(args: &[String]) -> Result<(Kind, String), Failure> {
+pub fn parse_one(args: &[String]) -> Result<(Kind, String), Failure> {
     match parse(args)? {
         Target::Named(mut named) if named.len() == 1 => Ok(named.remove(0)),
         _ => Err(Failure::bad_input(
@@ -128,7 +130,7 @@ pub(super) fn parse_one(args: &[String]) -> Result<(Kind, String), Failure> {
 }
 
 /// Returns the key of the named object, in the session's namespace if the kind is namespaced.
-pub(super) fn key(session: &Session, kind: Kind, name: &str) -> Key {
+pub fn key(session: &Session, kind: Kind, name: &str) -> Key {
     if kind.is_namespaced() {
         Key::new(kind, &*session.namespace, name)
     } else {
@@ -136,7 +138,8 @@ pub(super) fn key(session: &Session, kind: Kind, name: &str) -> Key {
     }
 }
 
-pub(super) fn parse_kind(text: &str) -> Result<Kind, Failure> {
+/// Resolves a kind as users type it: built in or custom, by any of its names.
+pub fn parse_kind(text: &str) -> Result<Kind, Failure> {
     let valid_kinds = || Kind::ALL.map(Kind::plural).join(", ");
     // kubectl prints `deployment.apps/web`, and scripts pass that on.
     let is_group = |group: &str| {
@@ -164,7 +167,7 @@ fn parse_name(kind: Kind, text: &str) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Exit;
+    use crate::Exit;
 
     fn words(line: &str) -> Vec<String> {
         line.split_whitespace().map(str::to_owned).collect()

@@ -15,7 +15,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::failure::Exit;
+use crate::Exit;
 
 /// How long an operation may take before a spinner appears.
 const SPINNER_DELAY: Duration = Duration::from_secs(1);

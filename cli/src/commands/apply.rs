@@ -11,16 +11,10 @@ use boss_proto::{
     manifest::{self, Manifest},
     v1::{self, streamed_result::Outcome, streamed_write::Operation},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, bulk, manifests, terminal};
 use futures_util::StreamExt;
 use serde_json::Value;
-
-use super::{bulk, manifests};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 pub(super) async fn run(args: &args::Apply, session: &Session) -> Result<Exit, Failure> {
     // Each failure was already printed with its object.
@@ -69,7 +63,7 @@ struct DesiredObject {
 
 impl DesiredObject {
     fn from_manifest(mut manifest: Manifest, session: &Session) -> Result<Self, Failure> {
-        let key = resolve_key(&mut manifest.object, session)?;
+        let key = manifests::resolve_key(&mut manifest.object, session)?;
         Ok(Self { key, manifest: to_apply(&manifest) })
     }
 }
@@ -205,46 +199,4 @@ pub(super) fn warn_if_terminating(object: &v1::Object) {
             "Warning: {name} is being deleted, and this change is deleted with it: apply it again after the deletion"
         ));
     }
-}
-
-/// Fills in the object's namespace and returns its key.
-pub(super) fn resolve_key(object: &mut v1::Object, session: &Session) -> Result<Key, Failure> {
-    let action = "cannot use a manifest";
-    let kind = object.kind().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))?;
-    let metadata =
-        object.metadata_mut().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))?;
-    let action = format!("cannot use the manifest of {}/{}", kind.plural(), metadata.name);
-    if metadata.name.is_empty() {
-        return Err(Failure::bad_input(action, "metadata.name is missing"));
-    }
-    resolve_namespace(kind, metadata, session, &action)?;
-    object.key().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))
-}
-
-/// Fills in the namespace of an object that may have no name yet.
-pub(super) fn resolve_namespace(
-    kind: boss_proto::kind::Kind,
-    metadata: &mut v1::ObjectMeta,
-    session: &Session,
-    action: &str,
-) -> Result<(), Failure> {
-    match (crate::discovery::is_namespaced(kind), metadata.namespace.is_empty()) {
-        (true, true) => metadata.namespace.clone_from(&session.namespace),
-        (true, false) if session.namespace_given && metadata.namespace != session.namespace => {
-            let reason = format!(
-                "metadata.namespace is {:?}, but the command line specifies {:?}",
-                metadata.namespace, session.namespace
-            );
-            return Err(Failure::bad_input(action, reason)
-                .with_hint("omit --namespace, or remove the namespace from the manifest"));
-        }
-        (false, false) => {
-            return Err(Failure::bad_input(
-                action,
-                "metadata.namespace: this kind is not namespaced",
-            ));
-        }
-        _ => {}
-    }
-    Ok(())
 }

@@ -7,20 +7,15 @@ use boss_client::{
     Sandbox,
     sandbox::{AttachOptions, Error, Event, ExitStatus, Input, Process},
 };
+use bossctl_args::{self as args, DetachKeys, OnDisconnect};
+use bossctl_runtime::{Exit, Failure, NOT_RUN, Session, target, terminal};
 use tokio::sync::watch;
 
 use super::{
     exec,
-    keyboard::{self, DetachKeys, Keyboard, Options},
-    reconnect::{OnDisconnect, Reconnector},
+    keyboard::{self, Keyboard, Options},
+    reconnect::Reconnector,
     signals::{self, Recipient, Signals},
-    target,
-};
-use crate::{
-    args,
-    failure::{Exit, Failure, NOT_RUN},
-    session::Session,
-    terminal,
 };
 
 /// How long to wait for the node to confirm a detach, for a process that would otherwise be killed
@@ -83,7 +78,7 @@ pub(super) async fn run(mut args: args::Attach, session: &Session) -> Result<Exi
 /// Prints the exit status's message, and converts the status to an exit code as a shell would.
 pub(super) fn exit_from_status(status: &ExitStatus) -> Exit {
     if !status.message().is_empty() {
-        terminal::note(&crate::output::clean(status.message()));
+        terminal::note(&bossctl_runtime::output::clean(status.message()));
     }
     Exit::Program(status.code().unwrap_or(NOT_RUN))
 }

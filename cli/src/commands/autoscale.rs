@@ -10,14 +10,10 @@ use boss_proto::{
         ScaleTarget,
     },
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 
-use super::{get, rollout};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use super::rollout;
 
 pub(super) async fn run(args: &args::Autoscale, session: &Session) -> Result<Exit, Failure> {
     let key = rollout::key_of(&args.workload.references, session)?;
@@ -26,7 +22,7 @@ pub(super) async fn run(args: &args::Autoscale, session: &Session) -> Result<Exi
         let failure = Failure::bad_input(action(), format!("a {} has no replicas", key.kind));
         return Err(failure.with_hint("specify a deployment, replica set or stateful set"));
     }
-    terminal::with_spinner("querying", get::fetch(&key, session)).await?;
+    terminal::with_spinner("querying", target::fetch(&key, session)).await?;
     let name = args.name.as_ref().unwrap_or(&key.name);
     let options =
         WriteOptions { dry_run: args.dry_run.is_enabled(), field_manager: "bossctl".to_owned() };

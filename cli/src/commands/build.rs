@@ -5,18 +5,13 @@ mod request;
 
 use boss_client::{Error, build::Build};
 use boss_proto::{snapshots, v1};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output::clean, terminal};
 
 use self::progress::Progress;
 use super::{
     pod_snapshot,
     signals::{self, SIGINT, SIGTERM, Signals},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output::clean,
-    session::Session,
-    terminal,
 };
 
 const ACTION: &str = "cannot build the image";

@@ -7,23 +7,21 @@ use boss_client::{
     },
 };
 use boss_proto::v1::{self, command::State};
+use bossctl_args::{
+    CommandRef, Commands, ContainerRef, DetachKeys, ListCommands, ReportFormat, RunCommand,
+};
+use bossctl_runtime::{
+    Exit, Failure, Session,
+    output::{self, clean},
+    target, terminal,
+};
 use tokio::sync::mpsc;
 
 use super::{
-    keyboard::{self, DetachKeys, Keyboard, Options},
+    keyboard::{self, Keyboard, Options},
     kill, lifetime,
     signals::{self, Signals},
-    target, variables,
-};
-use crate::{
-    args::{
-        ReportFormat,
-        command::{CommandRef, Commands, ContainerRef, ListCommands, RunCommand},
-    },
-    failure::{Exit, Failure},
-    output::{self, clean},
-    session::Session,
-    terminal,
+    variables,
 };
 
 const HEADERS: [&str; 7] = ["ID", "STATE", "EXIT", "PID", "OUTPUT", "AGE", "COMMAND"];

@@ -7,17 +7,12 @@ use boss_client::{
     Sandbox,
     sandbox::{Download, Error, Place, Totals, Upload},
 };
+use bossctl_args::{Cp, Location};
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use futures_util::{StreamExt, stream};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::mpsc,
-};
-
-use crate::{
-    args::cp::{Cp, Location},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
 };
 
 pub(super) async fn run(args: Cp, session: &Session) -> Result<Exit, Failure> {

@@ -2,14 +2,10 @@
 
 use boss_client::{Error, WriteOptions};
 use boss_proto::v1;
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, manifests, terminal};
 
-use super::{apply, manifests};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use super::apply;
 
 /// The write operation for each object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +84,7 @@ fn display_name(object: &mut v1::Object, session: &Session) -> Result<String, Fa
         object.metadata().map(|metadata| metadata.generate_name.clone()).unwrap_or_default();
     let unnamed = object.metadata().is_some_and(|metadata| metadata.name.is_empty());
     if prefix.is_empty() || !unnamed {
-        return apply::resolve_key(object, session).map(|key| key.to_string());
+        return manifests::resolve_key(object, session).map(|key| key.to_string());
     }
     let description = format!("an object named {prefix}…");
     let kind =
@@ -96,6 +92,6 @@ fn display_name(object: &mut v1::Object, session: &Session) -> Result<String, Fa
     let metadata = object
         .metadata_mut()
         .ok_or_else(|| Failure::bad_input(&*description, "the manifest is empty"))?;
-    apply::resolve_namespace(kind, metadata, session, &description)?;
+    manifests::resolve_namespace(kind, metadata, session, &description)?;
     Ok(description)
 }

@@ -14,15 +14,10 @@ use boss_proto::{
         SandboxPoolSpec,
     },
 };
+use bossctl_args::{CreateWorkload, DryRun, Program};
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 
-use super::{get, target};
-use crate::{
-    args::{CreateWorkload, DryRun, Program},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use super::get;
 
 pub(super) async fn run(args: &CreateWorkload, session: &Session) -> Result<Exit, Failure> {
     let (kind, new, program) = match args {
@@ -162,7 +157,7 @@ fn pod(
 /// nor deletes it.
 async fn job_from_cron_job(from: &str, session: &Session) -> Result<Object, Failure> {
     let key = target::key(session, Kind::CronJob, &target::named(Kind::CronJob, from)?);
-    let cron = terminal::with_spinner("querying", get::fetch(&key, session)).await?;
+    let cron = terminal::with_spinner("querying", target::fetch(&key, session)).await?;
     let template = CronJob::from_object(&cron)
         .and_then(|cron_job| cron_job.spec.as_ref()?.job_template.clone());
     let JobTemplateSpec { metadata, spec } = template.unwrap_or_default();
@@ -173,10 +168,10 @@ async fn job_from_cron_job(from: &str, session: &Session) -> Result<Object, Fail
 
 #[cfg(test)]
 mod tests {
+    use bossctl_args::{Cli, Command};
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
 
     fn parse(line: &str) -> Option<Object> {
         let cli = Cli::try_parse_from(line.split_whitespace()).ok()?;

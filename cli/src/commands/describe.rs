@@ -2,18 +2,14 @@
 
 use boss_client::Query;
 use boss_proto::{key::Key, kind::Kind, object::Resource, v1};
-
-use super::{
-    get, pod_selector,
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, Failure, Session, output, pod_selector,
     target::{self, ObjectSelection, Target},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
     terminal,
 };
+
+use super::get;
 
 pub(super) async fn run(args: &args::Describe, session: &Session) -> Result<Exit, Failure> {
     let selection = ObjectSelection {
@@ -36,7 +32,7 @@ pub(super) async fn run(args: &args::Describe, session: &Session) -> Result<Exit
 }
 
 async fn describe(key: &Key, args: &args::Describe, session: &Session) -> Result<(), Failure> {
-    let mut object = terminal::with_spinner("querying", get::fetch(key, session)).await?;
+    let mut object = terminal::with_spinner("querying", target::fetch(key, session)).await?;
     get::ManagedFields::shown_if(args.show_managed_fields).filter(&mut object);
     let events = match terminal::with_spinner("querying", list_events(key, &object, session)).await
     {

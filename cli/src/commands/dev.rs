@@ -3,17 +3,14 @@
 
 use std::path::PathBuf;
 
-use rustix::thread::{CapabilitySet, capabilities};
-
-use crate::{
-    args::{self, Global},
+use bossctl_args as args;
+use bossctl_bootstrap::{
     context,
     dev::{self, Health, Lock, Member},
-    failure::{Exit, Failure},
-    output,
     provision::{self, Cluster, Plan},
-    terminal,
 };
+use bossctl_runtime::{Exit, Failure, Global, output, terminal};
+use rustix::thread::{CapabilitySet, capabilities};
 
 pub(super) mod auto_start;
 mod example;

@@ -1,15 +1,9 @@
 //! `bossctl df`: shows the storage of a namespace or a node by kind, and how to free it.
 
 use boss_proto::v1::{DiskUsageItem, DiskUsageReport, GetDiskUsageRequest, NodeDisk};
+use bossctl_args::{Df, ReportFormat};
+use bossctl_runtime::{Exit, Failure, Global, Session, output, terminal};
 use serde_json::{Value, json};
-
-use crate::{
-    args::{Global, ReportFormat, usage::Df},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
 
 const ITEM_HEADERS: [&str; 6] = ["NAMESPACE", "KIND", "CLASS", "SIZE", "RECLAIMABLE", "TO FREE IT"];
 const NODE_HEADERS: [&str; 4] = ["NODE", "SIZE", "FREE", "RESERVED"];

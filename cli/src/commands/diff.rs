@@ -6,20 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use boss_client::{Error, Query, Read, WriteOptions};
 use boss_gateway::manifests::{is_in_new_namespace, to_apply};
 use boss_proto::{ids::Revision, key::Key, kind::Kind, manifest::Manifest, v1};
-
-use super::{
-    apply,
-    get::{self, ManagedFields},
-    manifests,
-    target::{self, Target},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, Failure, Session, manifests,
     output::{Side, diff},
-    session::Session,
+    target::{self, Target},
     terminal,
 };
+
+use super::get::{self, ManagedFields};
 
 /// Runs the command. As with diff(1), exit code 1 means only that there are differences.
 pub(super) async fn run(args: &args::Diff, session: &Session) -> Result<Exit, Failure> {
@@ -165,7 +160,7 @@ async fn diff_manifest(
     mut manifest: Manifest,
     namespaces: &mut BTreeSet<String>,
 ) -> Result<String, Failure> {
-    let key = apply::resolve_key(&mut manifest.object, session)?;
+    let key = manifests::resolve_key(&mut manifest.object, session)?;
     let mut before = find(&key, Read::Linearizable, session).await?;
     let options = WriteOptions { dry_run: true, field_manager: args.field_manager.clone() };
     let desired = to_apply(&manifest);

@@ -5,15 +5,11 @@ use std::{env, io::Write, path::Path, process::Command};
 
 use boss_client::WriteOptions;
 use boss_proto::{defaults, key::Key, manifest, v1};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, manifests, target, terminal};
 use serde_json::Value;
 
-use super::{get, manifests, target};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use super::get;
 
 const EDITOR_DEFAULT: &str = "vi";
 
@@ -23,7 +19,7 @@ pub(super) async fn run(args: &args::Edit, session: &Session) -> Result<Exit, Fa
     let key = target::key(session, kind, &name);
     let action = format!("cannot edit {key}");
     let failed = |reason: String| Failure::new(Exit::Failed, &*action, reason);
-    let mut object = terminal::with_spinner("querying", get::fetch(&key, session)).await?;
+    let mut object = terminal::with_spinner("querying", target::fetch(&key, session)).await?;
     get::ManagedFields::Hidden.filter(&mut object);
     let original = manifest::to_yaml(&object);
     // The object may be a Secret. Temporary files are created readable only by their owner.
@@ -69,7 +65,7 @@ fn parse_edited(key: &Key, original: &str, text: &str) -> Result<Option<v1::Obje
     }
     let invalid =
         |reason: String| Failure::bad_input(format!("cannot use the edited {key}"), reason);
-    boss_gateway::manifests::parse_edited(key, text, crate::discovery::resolve)
+    boss_gateway::manifests::parse_edited(key, text, bossctl_runtime::discovery::resolve)
         .map(Some)
         .map_err(invalid)
 }

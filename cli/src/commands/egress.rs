@@ -7,21 +7,16 @@ use boss_client::{
     sandbox::{Error, NetworkUpdate},
 };
 use boss_proto::{intent::PodPhase, lifetime, v1::EgressLogEntry};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 
-use super::{observe, stop};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use super::stop;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(args: &args::Egress, session: &Session) -> Result<Exit, Failure> {
     let key = stop::key(&args.pod, session)?;
-    let sandbox = session.sandbox_of(&observe::fetch_pod(&key, session).await?);
+    let sandbox = session.sandbox_of(&target::fetch_pod(&key, session).await?);
     let update = NetworkUpdate {
         egress: args.allow.clone(),
         deny: args.deny.clone().map(|deny| if deny == ["none"] { Vec::new() } else { deny }),

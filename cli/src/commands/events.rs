@@ -1,15 +1,10 @@
 //! `bossctl events`: lists or watches recent events.
 
 use boss_proto::{kind::Kind, v1, v1::object::Body};
+use bossctl_args::{self as args, Selection};
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 
-use super::{get, target, watch};
-use crate::{
-    args::{self, Selection},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use super::{get, watch};
 
 pub(super) async fn run(args: &args::Events, session: &Session) -> Result<Exit, Failure> {
     let mut selection = Selection { all_namespaces: args.all_namespaces, ..Selection::default() };

@@ -9,20 +9,16 @@ use boss_client::{
     Sandbox,
     sandbox::{Command, Error, Process, Terminal, TerminalSession},
 };
+use bossctl_args::{self as args, DetachKeys, OnDisconnect};
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 
 use super::{
     attach::{Outcome, print_output},
-    keyboard::{self, DetachKeys, Keyboard, Options},
+    keyboard::{self, Keyboard, Options},
     lifetime,
-    reconnect::{OnDisconnect, Reconnector},
+    reconnect::Reconnector,
     signals::{self, Signals},
-    target, variables,
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
+    variables,
 };
 
 /// The signal for a program whose standard output has been closed.
@@ -76,8 +72,8 @@ pub(super) async fn reattach(
     session: &Session,
 ) -> Result<Exit, Failure> {
     if !keyboard::is_terminal() {
-        let location = args::command::ContainerRef { pod: args.pod, container: args.container };
-        let process = args::command::CommandRef { location, id: name };
+        let location = args::ContainerRef { pod: args.pod, container: args.container };
+        let process = args::CommandRef { location, id: name };
         let keys = (!args.no_stdin).then_some(args.detach_keys);
         return super::command::attach(&process, 0, keys, session).await;
     }

@@ -9,13 +9,10 @@ use boss_proto::{
     kubernetes::{self, Becomes},
     schema::{self, Field, Message, Shape, Type},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, output, target, terminal};
 
-use super::{sandbox_classes, target};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output, terminal,
-};
+use super::sandbox_classes;
 
 /// The depth limit of recursive output. No field that users write is nested deeper.
 const DEPTH_MAX: usize = 12;

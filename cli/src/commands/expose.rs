@@ -12,19 +12,15 @@ use boss_proto::{
         ServiceSpec, object::Body,
     },
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 
-use super::{get, rollout};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use super::rollout;
 
 pub(super) async fn run(args: &args::Expose, session: &Session) -> Result<Exit, Failure> {
     let key = rollout::key_of(&args.workload.references, session)?;
     let action = || format!("cannot expose {key}");
-    let exposed = terminal::with_spinner("querying", get::fetch(&key, session)).await?;
+    let exposed = terminal::with_spinner("querying", target::fetch(&key, session)).await?;
     let service = service(args, &key, &exposed)
         .map_err(|(reason, hint)| Failure::bad_input(action(), reason).with_hint(hint))?;
     let name = service.metadata.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default();
@@ -134,10 +130,10 @@ fn ports(spec: Option<&PodSpec>) -> Vec<u32> {
 #[cfg(test)]
 mod tests {
     use boss_proto::{kind::Kind, manifest};
+    use bossctl_args::{Cli, Command};
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
 
     const WEB: &str = "apiVersion: boss.dev/v1\nkind: Deployment\nmetadata: {name: web}
 spec:

@@ -7,16 +7,13 @@ use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,
     v1::{self, file_info::Type},
 };
-use tokio::sync::mpsc;
-
-use super::target;
-use crate::{
-    args::{ReportFormat, cp::Location, file::File},
-    failure::{Exit, Failure},
+use bossctl_args::{File, Location, ReportFormat};
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{self, clean},
-    session::Session,
-    terminal,
+    target, terminal,
 };
+use tokio::sync::mpsc;
 
 const HEADERS: [&str; 7] = ["TYPE", "MODE", "OWNER", "GROUP", "SIZE", "MODIFIED", "PATH"];
 

@@ -9,15 +9,9 @@ use boss_proto::{
     lifetime::{self, InfrastructureFailure, RecoveryPolicy},
     pod_restart, v1,
 };
+use bossctl_args::Gc;
+use bossctl_runtime::{Exit, Failure, Session, bulk, terminal};
 use futures_util::StreamExt;
-
-use super::bulk;
-use crate::{
-    args::gc::Gc,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 pub(super) async fn run(args: &Gc, session: &Session) -> Result<Exit, Failure> {
     let pods = &session.client.api::<v1::Pod>(&*session.namespace);

@@ -1,20 +1,16 @@
 //! `bossctl get`: prints objects, or watches them for changes.
 
 use boss_client::{Query, Read};
-use boss_proto::{ids::Revision, key::Key, kind::Kind, manifest, v1};
-
-use super::{
-    sandbox_classes,
-    target::{self, ObjectSelection, Target},
-    watch,
-};
-use crate::{
-    args::{self, Selection},
-    failure::{Exit, Failure},
+use boss_proto::{ids::Revision, key::Key, kind::Kind, manifest, object::Resource, v1};
+use bossctl_args::{self as args, Selection};
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{self, Format, LabelColumns, Layout, Scope},
-    session::Session,
+    target::{self, ObjectSelection, Target},
     terminal,
 };
+
+use super::{sandbox_classes, watch};
 
 pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Failure> {
     if args.kubernetes && !matches!(args.output, Layout::Format(Format::Yaml | Format::Json)) {
@@ -64,7 +60,7 @@ pub(super) async fn inspect(args: &args::Inspect, session: &Session) -> Result<E
             (Kind::Pod, reference.clone())
         };
         let key = target::key(session, named.0, &named.1);
-        match terminal::with_spinner("querying", fetch(&key, session)).await {
+        match terminal::with_spinner("querying", target::fetch(&key, session)).await {
             Ok(mut object) => {
                 ManagedFields::Hidden.filter(&mut object);
                 objects.push(object);
@@ -86,7 +82,7 @@ pub(super) async fn inspect(args: &args::Inspect, session: &Session) -> Result<E
 
 fn print_formatted(template: &output::GoTemplate, object: &v1::Object) -> Result<(), Failure> {
     let mut value = manifest::to_value(object);
-    if let Some(pod) = super::observe::pod_of(object) {
+    if let Some(pod) = v1::Pod::from_object(object) {
         super::ps::format::add_docker_fields(pod, &mut value);
     }
     let line = template
@@ -238,7 +234,7 @@ async fn show(keys: &[Key], args: &args::Get, session: &Session) -> Result<Exit,
     let mut objects = Vec::new();
     let mut first_failure = None;
     for key in keys {
-        match terminal::with_spinner("querying", fetch_at(key, read, session)).await {
+        match terminal::with_spinner("querying", target::fetch_at(key, read, session)).await {
             Ok(mut object) => {
                 fields.filter(&mut object);
                 objects.push(object);
@@ -266,16 +262,6 @@ async fn show(keys: &[Key], args: &args::Get, session: &Session) -> Result<Exit,
         }
     }
     Ok(first_failure.unwrap_or(Exit::Ok))
-}
-
-/// Gets one object with a linearizable read.
-pub(super) async fn fetch(key: &Key, session: &Session) -> Result<v1::Object, Failure> {
-    fetch_at(key, Read::Linearizable, session).await
-}
-
-async fn fetch_at(key: &Key, read: Read, session: &Session) -> Result<v1::Object, Failure> {
-    let result = session.client.get_at(key, read).await;
-    result.map_err(|error| Failure::from_client(format!("cannot get {key}"), &error))
 }
 
 /// Whether to show `managedFields`, which is long and rarely useful.

@@ -1,16 +1,13 @@
 //! `bossctl history`: lists the records of existing and deleted sandboxes, or describes one.
 
 use boss_proto::v1::{self, SandboxRecord};
-use serde_json::json;
-
-use super::target;
-use crate::{
-    args::{ReportFormat, history::History},
-    failure::{Exit, Failure},
+use bossctl_args::{History, ReportFormat};
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{self, clean},
-    session::Session,
-    terminal,
+    target, terminal,
 };
+use serde_json::json;
 
 const HEADERS: [&str; 7] = ["NAME", "STATE", "REASON", "EXIT CODE", "CREATOR", "AGE", "ID"];
 const EVENT_HEADERS: [&str; 6] = ["TIME", "EVENT", "NODE", "USER", "REASON", "MESSAGE"];

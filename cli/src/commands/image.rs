@@ -17,16 +17,15 @@ use boss_proto::{
     quantity::Bytes,
     v1::{self, NodeImage, pull_image_response::Body as Pulled},
 };
+use bossctl_args::{self as args, NodeSelection, ReportFormat};
+use bossctl_runtime::{
+    Exit, Failure, Session,
+    output::{self, node_is_ready},
+    terminal,
+};
 use futures_util::future::join_all;
 
 pub(super) use self::login::registry_credentials;
-use crate::{
-    args::{self, NodeSelection, ReportFormat},
-    failure::{Exit, Failure},
-    output::{self, node_is_ready},
-    session::Session,
-    terminal,
-};
 
 const HEADERS: [&str; 4] = ["NODE", "IMAGE", "DIGEST", "SIZE"];
 /// The length of a digest prefix that is enough to distinguish images.

@@ -10,17 +10,14 @@ use std::{
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::sandbox::{CommandHandle, Error, Input};
 use boss_proto::{limits::EXEC_MESSAGE_BYTES_MAX, v1};
+use bossctl_args::DetachKeys;
+use bossctl_runtime::{output::clean, terminal};
 use bytes::Bytes;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::mpsc,
 };
-
-use crate::{output::clean, terminal};
-pub use keys::DetachKeys;
-
-mod keys;
 
 /// The number of input chunks buffered while the program is not reading, so that the detach keys
 /// are still noticed.

@@ -4,14 +4,10 @@ use std::time::Duration;
 
 use boss_client::Sandbox;
 use boss_proto::v1;
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 use super::stop;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 const KILL: u32 = 9;
 /// The time that a node gets to report that a killed program has exited.

@@ -4,18 +4,15 @@ use std::collections::BTreeMap;
 
 use boss_client::{Error, PatchOptions, WriteOptions};
 use boss_proto::{key::Key, v1};
-use serde_json::json;
-
-use super::{
-    apply,
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, Failure, Session,
     target::{self, ObjectSelection},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
     terminal,
 };
+use serde_json::json;
+
+use super::apply;
 
 /// The limit on attempts when another client changes the object between our read and our write.
 const ATTEMPTS_MAX: usize = 5;

@@ -9,15 +9,10 @@ use boss_proto::{
     lifetime::{self, ExpiryAction, InfrastructureFailure, RecoveryPolicy},
     v1,
 };
+use bossctl_args::{self as args, OnExpiry};
+use bossctl_runtime::{Exit, Failure, NOT_RUN, Session, output, target, terminal};
 
-use super::{observe, stop};
-use crate::{
-    args::{self, OnExpiry},
-    failure::{Exit, Failure, NOT_RUN},
-    output,
-    session::Session,
-    terminal,
-};
+use super::stop;
 
 /// The time that a reset pod has to start. Its image may have to be pulled on another node.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -123,7 +118,7 @@ async fn for_each_pod(
 }
 
 pub(super) async fn find(pod: &str, session: &Session) -> Result<Sandbox, Failure> {
-    Ok(session.sandbox_of(&observe::fetch_pod(&stop::key(pod, session)?, session).await?))
+    Ok(session.sandbox_of(&target::fetch_pod(&stop::key(pod, session)?, session).await?))
 }
 
 /// Writes the options of `run` into its pod.

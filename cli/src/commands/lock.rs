@@ -9,18 +9,12 @@ use boss_base::{
     tasks::Tasks,
 };
 use boss_client::{HeldLease, LeaseOptions};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, holder_identity, terminal};
 use rustix::process::Signal;
 use tokio::{
     process::Child,
     signal::unix::{SignalKind, signal},
-};
-
-use crate::{
-    args,
-    commands::holder_identity,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
 };
 
 pub(super) async fn run(args: args::Lock, session: &Session) -> Result<Exit, Failure> {

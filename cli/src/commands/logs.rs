@@ -9,18 +9,13 @@ use boss_client::{
     sandbox::{self, LogOptions},
 };
 use boss_proto::{kind::Kind, object::Resource, v1};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, pod_selector, target, terminal};
 use futures_util::future::try_join_all;
 
 use self::{
     lines::Time,
     multi_pod::{Pods, PrintOptions},
-};
-use super::{get, pod_selector, target};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
 };
 
 pub(super) async fn run(args: &args::Logs, session: &Session) -> Result<Exit, Failure> {
@@ -57,7 +52,7 @@ async fn print_all_containers(
     session: &Session,
 ) -> Result<Exit, Failure> {
     let pod = target::pod(args.pod.as_deref().unwrap_or_default())?;
-    let object = get::fetch(&target::key(session, Kind::Pod, &pod), session).await?;
+    let object = target::fetch(&target::key(session, Kind::Pod, &pod), session).await?;
     let spec = v1::Pod::try_from_object(object).ok().and_then(|pod| pod.spec).unwrap_or_default();
     let printers = spec.init_containers.iter().chain(&spec.containers).map(|container| {
         let prefix = format!("[{}] ", container.name);
@@ -130,7 +125,7 @@ async fn select_pods(args: &args::Logs, session: &Session) -> Result<Option<Pods
         return Ok(args.prefix.then(|| Pods { query: query(), owner: None }));
     }
     let owner = target::key(session, kind, &name);
-    let object = get::fetch(&owner, session).await?;
+    let object = target::fetch(&owner, session).await?;
     let Some(labels) = pod_selector::labels(&object) else {
         let reason = format!("{} have no pods of their own", kind.plural());
         return Err(Failure::bad_input(action, reason));

@@ -12,6 +12,8 @@ use std::{
     time::Duration,
 };
 
+use bossctl_args::Mcp;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use futures_util::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use serde_json::{Value, json};
 use tokio::{
@@ -20,12 +22,6 @@ use tokio::{
 };
 
 use self::{malformed::Outline, sandboxes::Sandboxes};
-use crate::{
-    args::mcp::Mcp,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// The protocol revisions that begin with `initialize`, newest first. The tools are the same in all
 /// of them.

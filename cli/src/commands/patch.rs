@@ -5,15 +5,11 @@
 use boss_client::{Error, PatchOptions, WriteOptions};
 use boss_kubernetes::patch::{self, Dialect, difference, differs_from_merge};
 use boss_proto::{key::Key, manifest, v1};
+use bossctl_args::{self as args, PatchType as Type};
+use bossctl_runtime::{Exit, Failure, Session, manifests, target, terminal};
 use serde_json::Value;
 
-use super::{apply, get, manifests, target};
-use crate::{
-    args::{self, PatchType as Type},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use super::apply;
 
 /// The limit on attempts after conflicts. Controllers write a workload constantly during a rollout.
 const ATTEMPTS_MAX: usize = 10;
@@ -78,7 +74,7 @@ async fn patch_client_side(
 ) -> Result<v1::Object, Failure> {
     let mut attempts = 1;
     loop {
-        let object = terminal::with_spinner("querying", get::fetch(key, session)).await?;
+        let object = terminal::with_spinner("querying", target::fetch(key, session)).await?;
         let before = manifest::to_value(&object);
         let after_offset = apply(before.clone(), patch)
             .map_err(|error| Failure::bad_input(patch_action(key), error))?;

@@ -15,16 +15,11 @@ use boss_proto::{
     snapshots::{self, Phase},
     v1,
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 use futures_util::{StreamExt, stream};
 
-use super::{image, observe, stop};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use super::{image, stop};
 
 /// The time that a pod has to start. The snapshot may have to be copied to another node.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -213,5 +208,5 @@ async fn wait_started(sandbox: &Sandbox) -> Result<(), Error> {
 }
 
 async fn find(pod: &str, session: &Session) -> Result<Sandbox, Failure> {
-    Ok(session.sandbox_of(&observe::fetch_pod(&stop::key(pod, session)?, session).await?))
+    Ok(session.sandbox_of(&target::fetch_pod(&stop::key(pod, session)?, session).await?))
 }

@@ -18,18 +18,9 @@ use boss_client::{
     sandbox::{self, PortStream},
 };
 use boss_proto::{key::Key, kind::Kind, object::Resource, v1};
+use bossctl_args::{PortForward, Ports};
+use bossctl_runtime::{Exit, Failure, Global, Session, target, terminal};
 use tokio::net::{TcpListener, TcpStream};
-
-use super::target;
-use crate::{
-    args::{
-        Global,
-        cp::{PortForward, Ports},
-    },
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// The destination of forwarded connections.
 #[derive(Clone)]

@@ -7,17 +7,11 @@ use boss_proto::{
     containers::{default_container, default_status},
     intent::PodPhase,
     kind::Kind,
+    object::Resource,
     v1,
 };
-
-use super::observe::pod_of;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 const HEADERS: [&str; 7] = ["NAME", "IMAGE", "COMMAND", "CREATED", "STATUS", "NODE", "PORTS"];
 /// The maximum width of the `COMMAND` column.
@@ -37,7 +31,7 @@ pub(super) async fn run(args: &args::Ps, session: &Session) -> Result<Exit, Fail
     let listed = terminal::with_spinner("querying", session.client.list(&query)).await;
     let listed = listed.map_err(|error| Failure::from_client("cannot list pods", &error))?.objects;
     let mut pods: Vec<&v1::Pod> =
-        listed.iter().filter_map(pod_of).filter(|pod| filters.matches(pod)).collect();
+        listed.iter().filter_map(v1::Pod::from_object).filter(|pod| filters.matches(pod)).collect();
     // Newest first, as in Docker.
     pods.sort_by_key(|pod| std::cmp::Reverse(creation_time(pod)));
     if args.quiet {
@@ -223,7 +217,7 @@ mod tests {
             "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: web-1}}\nspec: {{containers: [{{image: i, args: [x]}}]}}\nstatus: {{{status}}}\n"
         );
         let object = manifest::from_yaml(&text).unwrap().remove(0);
-        let pod = pod_of(&object).unwrap();
+        let pod = v1::Pod::from_object(&object).unwrap();
         assert_eq!(super::status(pod, 100_000), expected, "{status}");
         for filter in
             ["", "-a", "-f status=running", "-f status=exited", "-af name=eb", "-af name=x"]

@@ -3,14 +3,8 @@
 use std::time::Duration;
 
 use boss_proto::v1::{ListQueueRequest, NamespaceQueue};
-
-use crate::{
-    args::{self, ReportFormat},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::{self as args, ReportFormat};
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 pub(super) async fn run(args: &args::Queue, session: &Session) -> Result<Exit, Failure> {
     let namespace = if args.all_namespaces { String::new() } else { session.namespace.clone() };

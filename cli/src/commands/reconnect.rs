@@ -1,53 +1,19 @@
 //! Reconnects to a running program after a lost connection: decides how long to retry, and informs
 //! the user meanwhile.
 
-use std::{str::FromStr, time::Duration};
+use std::time::Duration;
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::sandbox::Error;
+use bossctl_args::OnDisconnect;
+use bossctl_runtime::terminal;
 
 use super::keyboard::Keyboard;
-use crate::terminal;
 
-/// The default time for which a program is kept running after a disconnect.
-const KEEP_DEFAULT: Duration = Duration::from_secs(60 * 60);
 /// The time to retry the first connection. A server may not know yet that the pod has just started
 /// on its node.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// The action to take on a program when the connection to it is lost.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OnDisconnect {
-    /// The program keeps running for this long, while bossctl tries to reconnect.
-    Keep(Duration),
-    /// The program is terminated.
-    Kill,
-}
-
-impl FromStr for OnDisconnect {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "keep" => Ok(Self::Keep(KEEP_DEFAULT)),
-            "kill" => Ok(Self::Kill),
-            _ => humantime::parse_duration(text)
-                .map(Self::Keep)
-                .map_err(|_| "expected keep, kill, or a duration such as 10m".to_owned()),
-        }
-    }
-}
-
-impl OnDisconnect {
-    /// Returns the time for which bossctl tries to reconnect.
-    pub(super) fn reconnect_timeout(self) -> Duration {
-        match self {
-            Self::Keep(timeout) => timeout,
-            Self::Kill => Duration::ZERO,
-        }
-    }
-}
 
 /// The retry state across successive connections to one program.
 pub(super) struct Reconnector {
@@ -100,23 +66,5 @@ impl Reconnector {
             return Ok(false);
         };
         Ok(tokio::time::timeout(RETRY_DELAY, keyboard.wait_for_detach()).await.is_ok())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_program_is_kept_killed_or_kept_for_a_time() {
-        for (text, expected) in [
-            ("keep", Some(OnDisconnect::Keep(KEEP_DEFAULT))),
-            ("kill", Some(OnDisconnect::Kill)),
-            ("10m", Some(OnDisconnect::Keep(Duration::from_secs(600)))),
-            ("", None),
-            ("never", None),
-        ] {
-            assert_eq!(text.parse().ok(), expected, "{text}");
-        }
     }
 }

@@ -2,14 +2,10 @@
 
 use boss_client::sandbox::ResizeOptions;
 use boss_gateway::options::{bytes, cores};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 use super::lifetime::find;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 pub(super) async fn run(args: &args::Resize, session: &Session) -> Result<Exit, Failure> {
     let container = args.container.as_deref().unwrap_or_default();

@@ -12,16 +12,10 @@ use boss_client::{
     watch::Item,
 };
 use boss_proto::{key::Key, kind::Kind, manifest, object::Resource, v1};
-
-use super::{
-    get, pod_selector,
+use bossctl_args::{self as args, DryRun};
+use bossctl_runtime::{
+    Exit, Failure, Session, output, pod_selector,
     target::{self, ObjectSelection},
-};
-use crate::{
-    args::{self, DryRun},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
     terminal,
 };
 
@@ -59,7 +53,7 @@ fn deployment_key(args: &args::Workload, session: &Session) -> Result<Key, Failu
 async fn status(args: &args::RolloutStatus, session: &Session) -> Result<Exit, Failure> {
     let key = key_of(&args.workload.references, session)?;
     if args.no_wait || args.watch == Some(false) {
-        return Ok(print_progress(&progress_of(&get::fetch(&key, session).await?, &key)?, &key));
+        return Ok(print_progress(&progress_of(&target::fetch(&key, session).await?, &key)?, &key));
     }
     let following = follow(&key, session);
     let timeout = wait_timeout(args, session);
@@ -252,7 +246,7 @@ pub(super) async fn change(
     let options = write_options(dry_run);
     let mut attempts = 1;
     loop {
-        let mut object = get::fetch(key, session).await?;
+        let mut object = target::fetch(key, session).await?;
         change(&mut object)?;
         let writing = session.client.update_with(object, &options);
         match terminal::with_spinner("writing", writing).await {

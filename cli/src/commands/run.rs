@@ -14,19 +14,18 @@ mod volumes;
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{Error, Sandbox, WriteOptions, sandbox};
 use boss_proto::{object::Resource, v1};
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, FIELD_MANAGER, Failure, NOT_RUN, Session,
+    output::{self, Format},
+    terminal,
+};
 
 pub(super) use self::manifest::bytes as byte_quantity;
 use super::{
-    keyboard, observe,
+    keyboard,
     signals::{self, Signals},
     variables,
-};
-use crate::{
-    args,
-    failure::{Exit, Failure, NOT_RUN},
-    output::{self, Format},
-    session::{FIELD_MANAGER, Session},
-    terminal,
 };
 use lease::Lease;
 use login::PullSecret;
@@ -152,7 +151,7 @@ async fn create_and_print(
     if session.namespace_given {
         pod.metadata.get_or_insert_default().namespace.clone_from(&session.namespace);
     }
-    if let Some(pod) = observe::pod_of(&created).filter(|_| !args.dry_run.is_enabled()) {
+    if let Some(pod) = v1::Pod::from_object(&created).filter(|_| !args.dry_run.is_enabled()) {
         ports::announcements(args, pod).iter().for_each(|line| terminal::note(line));
     }
     let printed = if args.dry_run.is_enabled() { pod.into_object() } else { created };

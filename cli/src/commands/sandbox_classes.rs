@@ -1,12 +1,10 @@
 //! `bossctl get sandboxclasses`: where each class can run now. It is a computed view, not a kind.
 
 use boss_proto::{defaults, intent::SandboxClass, manifest, v1::SandboxClassStatus};
-
-use crate::{
-    args,
-    failure::{Exit, Failure},
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{self, Format, Layout},
-    session::Session,
     terminal,
 };
 

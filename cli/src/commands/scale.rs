@@ -2,15 +2,10 @@
 
 use boss_client::WriteOptions;
 use boss_proto::{key::Key, v1::Preconditions};
-
-use super::{
-    get,
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, Failure, Session,
     target::{self, ObjectSelection},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
     terminal,
 };
 
@@ -26,7 +21,7 @@ async fn scale(key: &Key, args: &args::Scale, session: &Session) -> Result<(), F
     let action = || format!("cannot scale {key}");
     let mut preconditions = None;
     if let Some(expected) = args.current_replicas {
-        let object = get::fetch(key, session).await?;
+        let object = target::fetch(key, session).await?;
         let replicas = object.replicas();
         if replicas != Some(expected) {
             let actual = replicas.map_or_else(|| "no".to_owned(), |found| found.to_string());

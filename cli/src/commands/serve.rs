@@ -23,6 +23,8 @@ use boss_gateway::{
     proxy::sandbox::Domain,
 };
 use boss_proto::intent::SandboxClass;
+use bossctl_args::Serve;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use tokio::{
     net::{TcpListener, UnixListener, UnixStream},
     signal::unix::{SignalKind, signal},
@@ -30,12 +32,6 @@ use tokio::{
 
 use self::boxrun_variables::BoxRunVariables;
 use super::port_forward::reverse::open_for_serve;
-use crate::{
-    args::serve::Serve,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 const ACTION: &str = "cannot serve";
 /// With port 0, how many times to retry when the port after the assigned one is in use.
@@ -141,9 +137,9 @@ async fn serve_docker(
             return Ok(None);
         }
     };
-    let home = crate::context::boss_home_dir();
+    let home = bossctl_bootstrap::context::boss_home_dir();
     let config = boss_docker::Config {
-        warn: |problem| terminal::note(&crate::output::clean(problem)),
+        warn: |problem| terminal::note(&bossctl_runtime::output::clean(problem)),
         state_dir: home.map_or_else(|_| file.0.with_extension("state"), |home| home.join("docker")),
         client: session.client.clone(),
         namespace: session.namespace.clone(),
@@ -160,7 +156,8 @@ async fn bind_docker_socket(path: Option<PathBuf>) -> Result<(UnixListener, Sock
     let path = match path {
         Some(path) => std::path::absolute(path).map_err(|error| error.to_string())?,
         None => {
-            let home = crate::context::boss_home_dir().map_err(|error| error.to_string())?;
+            let home =
+                bossctl_bootstrap::context::boss_home_dir().map_err(|error| error.to_string())?;
             // Credentials are also stored there. If this fails, binding reports why.
             let _ = fs::DirBuilder::new().mode(0o700).create(&home);
             home.join("docker.sock")
@@ -187,7 +184,7 @@ fn docker_variables(socket: &SocketFile) -> String {
 fn open_tls(directory: Option<PathBuf>, namespace: &str) -> Result<LocalTls, Failure> {
     let directory = match directory {
         Some(directory) => directory,
-        None => crate::context::boss_home_dir().map_err(failed)?.join("serve"),
+        None => bossctl_bootstrap::context::boss_home_dir().map_err(failed)?.join("serve"),
     };
     LocalTls::open(&directory, namespace, SystemClock.unix_seconds()).map_err(|error| {
         failed(format!("{}: {error}", directory.display()))

@@ -4,14 +4,10 @@ use boss_proto::{
     image::Reference,
     v1::{self, PodTemplateSpec, object::Body},
 };
+use bossctl_args::{self as args, DryRun};
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 use super::rollout;
-use crate::{
-    args::{self, DryRun},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 pub(super) async fn run(args: &args::Set, session: &Session) -> Result<Exit, Failure> {
     match args {

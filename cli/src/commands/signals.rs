@@ -5,6 +5,7 @@ use std::{sync::OnceLock, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Sandbox, sandbox::Input};
+use bossctl_runtime::Exit;
 use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
@@ -16,7 +17,6 @@ use tokio::{
 };
 
 use super::keyboard;
-use crate::failure::Exit;
 
 const SIGHUP: u32 = 1;
 pub(super) const SIGINT: u32 = 2;

@@ -11,19 +11,12 @@ use std::{
 };
 
 use boss_client::Sandbox;
+use bossctl_args::Ssh;
+use bossctl_runtime::{Exit, Failure, Global, Session, output::clean, target, terminal};
 use tokio::{
     io::{BufReader, Join},
     net::unix::pipe::{Receiver, Sender},
     signal::unix::{SignalKind, signal},
-};
-
-use super::target;
-use crate::{
-    args::{Global, ssh::Ssh},
-    failure::{Exit, Failure},
-    output::clean,
-    session::Session,
-    terminal,
 };
 
 const HOST_SUFFIX: &str = ".boss";

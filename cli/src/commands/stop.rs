@@ -8,14 +8,10 @@ use boss_proto::{
     kind::Kind,
     pod_restart, v1,
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 
-use super::{attach::Attachment, observe, target};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use super::attach::Attachment;
 
 pub(super) async fn stop(args: &args::Stop, session: &Session) -> Result<Exit, Failure> {
     let stop = async |pod: &str| {
@@ -106,7 +102,7 @@ pub(super) fn key(pod: &str, session: &Session) -> Result<Key, Failure> {
 
 /// Stops the pod and waits for its program to exit. Returns the pod as it was before.
 async fn stop_pod(key: &Key, grace: Option<u32>, session: &Session) -> Result<v1::Pod, Failure> {
-    let pod = observe::fetch_pod(key, session).await?;
+    let pod = target::fetch_pod(key, session).await?;
     let sandbox = session.sandbox_of(&pod);
     let stopped =
         terminal::with_spinner(&format!("waiting for {key} to stop"), sandbox.stop(grace)).await;
@@ -117,7 +113,7 @@ async fn stop_pod(key: &Key, grace: Option<u32>, session: &Session) -> Result<v1
 /// Starts the pod and waits until its program runs. Returns whether it was stopped or had exited
 /// before.
 async fn start_pod(key: &Key, options: StartOptions, session: &Session) -> Result<bool, Failure> {
-    let pod = observe::fetch_pod(key, session).await?;
+    let pod = target::fetch_pod(key, session).await?;
     let is_evicted =
         pod.status.as_ref().is_some_and(|status| status.reason == Reason::Evicted.as_str());
     if is_evicted && PodPhase::of(&pod).is_terminal() && pod_restart::workload(&pod).is_none() {

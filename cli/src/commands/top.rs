@@ -9,19 +9,13 @@ use boss_client::{Error, Query};
 use boss_proto::{
     key::Key,
     kind::Kind,
+    object::Resource,
     quantity::Amounts,
     v1::{self, object::Body},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 use futures_util::future::join_all;
-
-use super::observe::pod_of;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
 
 const MEBIBYTE: u64 = 1024 * 1024;
 const IO_HEADERS: [&str; 4] = ["DISK-READ", "DISK-WRITE", "NET-IN", "NET-OUT"];
@@ -45,7 +39,9 @@ pub(super) async fn pods(args: &args::TopPods, session: &Session) -> Result<Exit
         );
     }
     if let Some(history_seconds) = args.since {
-        let requests = pods.iter().filter_map(|pod| history_request(pod_of(pod)?, history_seconds));
+        let requests = pods
+            .iter()
+            .filter_map(|pod| history_request(v1::Pod::from_object(pod)?, history_seconds));
         let (responses, exit) = query_usage(requests.collect(), session).await;
         let pods = responses.into_iter().flat_map(|(_, usage)| usage.pods);
         print_history(pods.map(|pod| (pod.name, pod.history)), &pod_headers(), pod_row);
@@ -53,7 +49,7 @@ pub(super) async fn pods(args: &args::TopPods, session: &Session) -> Result<Exit
     }
     let nodes: BTreeSet<String> = pods
         .iter()
-        .filter_map(|pod| Some(pod_of(pod)?.spec.as_ref()?.node_name.clone()))
+        .filter_map(|pod| Some(v1::Pod::from_object(pod)?.spec.as_ref()?.node_name.clone()))
         .filter(|node| !node.is_empty())
         .collect();
     let (responses, exit) = query_usage(node_requests(nodes, namespace, 0), session).await;

@@ -3,14 +3,8 @@
 mod file;
 
 use boss_proto::v1::{self, txn_result::Result as OperationResult};
-
-use super::manifests;
-use crate::{
-    args,
-    failure::{Exit, Failure, chain},
-    session::Session,
-    terminal,
-};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, chain, manifests, terminal};
 
 pub(super) async fn run(args: &args::Txn, session: &Session) -> Result<Exit, Failure> {
     let action = || format!("cannot use {}", args.file.display());

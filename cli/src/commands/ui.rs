@@ -15,15 +15,11 @@ use boss_gateway::{
     console::Console,
     local::{self, Apis},
 };
+use bossctl_args::Ui;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use tokio::{net::TcpListener, process::Command};
 
 use super::serve;
-use crate::{
-    args::ui::Ui,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 const ACTION: &str = "cannot serve the console";
 /// A fixed port keeps bookmarks and the browser's settings.

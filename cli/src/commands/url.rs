@@ -2,15 +2,8 @@
 
 use boss_client::proxy::Address;
 use boss_proto::kind::Kind;
-
-use super::target;
-use crate::{
-    args::url::Url,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::Url;
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 
 pub(super) async fn run(args: &Url, session: &Session) -> Result<Exit, Failure> {
     let (kind, name) = target::kind_and_name(&args.pod)?;

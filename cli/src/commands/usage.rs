@@ -6,15 +6,9 @@ use boss_proto::{
     lifetime, manifest,
     v1::{GetUsageRequest, NamespaceUsage},
 };
+use bossctl_args::{Time, Usage, UsageFormat};
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 use serde_json::{Value, json};
-
-use crate::{
-    args::usage::{Time, Usage, UsageFormat},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
 
 const HEADERS: [&str; 9] = [
     "NAMESPACE",

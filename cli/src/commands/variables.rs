@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use boss_gateway::options::{env_file_entry, variable};
-
-use super::manifests;
-use crate::failure::Failure;
+use bossctl_runtime::{Failure, manifests};
 
 /// Reads the files and returns each line, preceded by its location.
 pub(super) fn read_files(files: &[PathBuf]) -> Result<Vec<(String, String)>, Failure> {

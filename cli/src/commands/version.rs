@@ -2,12 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
-    args::Global,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use bossctl_runtime::{Exit, Failure, Global, Session, terminal};
 
 pub(super) async fn run(client_only: bool, global: &Global) -> Result<Exit, Failure> {
     terminal::print(&format!("client: {}\n", env!("CARGO_PKG_VERSION")));

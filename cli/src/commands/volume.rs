@@ -11,15 +11,14 @@ use boss_proto::{
     kind::Kind,
     v1::{self, PersistentVolumeClaim, ReleasedVolume},
 };
-
-use super::image::size;
-use crate::{
-    args::{self, ReportFormat},
-    failure::{Exit, Failure},
+use bossctl_args::{self as args, ReportFormat};
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{self, clean},
-    session::Session,
     terminal,
 };
+
+use super::image::size;
 
 const HEADERS: [&str; 8] =
     ["ID", "NAMESPACE", "CLAIM", "STATE", "SIZE", "NODE", "DELETED", "EXPIRES"];

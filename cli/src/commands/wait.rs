@@ -10,17 +10,15 @@ use boss_client::{
     watch::{EventKind, Item},
 };
 use boss_proto::{key::Key, manifest, v1};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use serde_json::Value;
-
-use super::target::{self, ObjectSelection};
-use crate::{
-    args::{self, Goal},
-    failure::{Exit, Failure},
+use bossctl_args::{self as args, Goal};
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{plain_value, values_at},
-    session::Session,
+    target::{self, ObjectSelection},
     terminal,
 };
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::Value;
 
 pub(super) async fn run(args: &args::Wait, session: &Session) -> Result<Exit, Failure> {
     let Some(goal) = &args.goal else { return exit_codes::run(&args.references, session).await };

@@ -5,18 +5,15 @@ use boss_client::{
     watch::{EventKind, Item},
 };
 use boss_proto::v1::{self, watch_event};
-
-use super::{
-    get::{self, ManagedFields},
-    target::{self, Target},
-};
-use crate::{
-    args::{self, Selection},
-    failure::{Exit, Failure},
+use bossctl_args::{self as args, Selection};
+use bossctl_runtime::{
+    Exit, Failure, Session,
     output::{self, Columns, Format},
-    session::Session,
+    target::{self, Target},
     terminal,
 };
+
+use super::get::{self, ManagedFields};
 
 pub(super) async fn run(args: &args::Watch, session: &Session) -> Result<Exit, Failure> {
     let target = target::parse(&args.references)?;

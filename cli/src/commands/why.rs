@@ -1,14 +1,8 @@
 //! `bossctl why`: explains a pod's placement, or why it is unscheduled, and breaks down its startup
 //! time.
 
-use super::target;
-use crate::{
-    args::{self, ReportFormat},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::{self as args, ReportFormat};
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 
 pub(super) async fn run(args: &args::Why, session: &Session) -> Result<Exit, Failure> {
     let name = target::pod(&args.pod)?;

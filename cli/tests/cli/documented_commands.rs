@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use bossctl::args::Cli;
+use bossctl_args::Cli;
 use clap::{Command, CommandFactory, Parser};
 
 /// The README and the pages of the manual, without the decision notes and the generated pages.
@@ -143,8 +143,14 @@ fn every_command_suggested_in_a_message_exists() {
     root.build();
     let mut texts = Vec::new();
     for program in ["cli", "client", "server", "node"] {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(program).join("src");
-        collect_files(&dir, &mut texts);
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(program);
+        collect_files(&dir.join("src"), &mut texts);
+        for entry in fs::read_dir(&dir).unwrap() {
+            let nested = entry.unwrap().path().join("src");
+            if nested.is_dir() {
+                collect_files(&nested, &mut texts);
+            }
+        }
     }
     let mut count = 0;
     for (file, text) in &texts {

@@ -3,5 +3,4 @@
 
 mod command_line;
 mod documented_commands;
-mod local_processes;
 mod lock_guard;

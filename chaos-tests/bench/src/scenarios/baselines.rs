@@ -16,7 +16,7 @@ use boss_chaos_tests::{
     process::{Exit, Process},
     wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::time::Instant;

@@ -20,7 +20,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;

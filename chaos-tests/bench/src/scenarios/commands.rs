@@ -10,7 +10,7 @@ use boss_client::{
     Sandbox,
     sandbox::{self, Command, CommandOptions},
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::time::Instant;
 
 use super::{Environment, Latencies, baselines::Docker};

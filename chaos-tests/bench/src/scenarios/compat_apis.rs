@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     net,
     serve::Serve,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     proc,
     registry::{Registry, RegistryAuth},
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 

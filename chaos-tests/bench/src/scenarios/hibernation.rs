@@ -16,7 +16,7 @@ use boss_chaos_tests::{
 };
 use boss_client::{Sandbox, sandbox};
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     net::{self, Host, NetNamespace},
     proc,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{
     Environment, Latencies,

@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::{annotations, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::time::{Instant, interval, sleep};
 
 use super::{

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
 };
 use boss_client::{DeleteOptions, Query, Sandbox};
 use boss_proto::{kind::Kind, v1::Pod};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -12,7 +12,7 @@ use boss_client::{
     watch::{EventKind, Item},
 };
 use boss_proto::{kind::Kind, object::Resource, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 

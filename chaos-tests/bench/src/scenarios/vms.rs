@@ -20,7 +20,7 @@ use boss_client::{
     Client, Sandbox,
     sandbox::{self, Command},
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::unix::pipe,

@@ -12,7 +12,7 @@ use boss_client::{
     sandbox::{self, Command},
 };
 use boss_proto::{lifetime, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::{Instant, sleep},

@@ -17,7 +17,7 @@ use boss_chaos_tests::{
 };
 use boss_client::Query;
 use boss_proto::kind::Kind;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use tokio::time::Instant;
 
 use super::{Latencies, baselines::Docker};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use boss_base::tls::{self, ExpectedPeer, Identity};
-use bossctl::bench::{EventFeed, KeySpace, OperationError, Random, Worker, random_value};
+use bossctl_bench::{EventFeed, KeySpace, OperationError, Random, Worker, random_value};
 use prost::{Message, bytes::Bytes};
 use tonic::{
     Request, Status, Streaming,

@@ -9,7 +9,7 @@ use boss_base::tasks::Tasks;
 use boss_chaos_tests::cluster::{Cluster, Spec};
 use boss_client::{Config, Credentials, Endpoint, Source};
 use boss_proto::v1;
-use bossctl::bench::{self, Connections, KeySpace, Pace, Stop, Summary, drive, fan_out};
+use bossctl_bench::{self as bench, Connections, KeySpace, Pace, Stop, Summary, drive, fan_out};
 
 use super::{etcd::Etcd, etcd_api, usage};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use boss_chaos_tests::proc::load_average;
-use bossctl::bench::Stop;
+use bossctl_bench::Stop;
 
 use super::{
     etcd,

@@ -4,7 +4,7 @@
 
 use std::{fmt, time::Duration};
 
-use bossctl::bench::{self, Pace, Stop, Summary, drive};
+use bossctl_bench::{self as bench, Pace, Stop, Summary, drive};
 use serde_json::{Value, json};
 
 use super::{

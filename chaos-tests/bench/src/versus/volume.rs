@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use boss_chaos_tests::wait;
 use boss_proto::v1;
-use bossctl::bench::Stop;
+use bossctl_bench::Stop;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -21,7 +21,7 @@ use boss_proto::{
     manifest,
     schema::{self, Field, Message, Shape, Type},
 };
-use bossctl::args::Cli;
+use bossctl_args::Cli;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use serde::Deserialize;
 

@@ -161,7 +161,7 @@ async fn a_container_hibernates_before_its_init_has_had_any_cpu_time() {
     let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
     let bossctl = Bossctl::of(&cluster);
     // The setup of a container uses up this CPU limit, so most inits are throttled when they start.
-    let image = bossctl::dev::shell_image::NAME;
+    let image = bossctl_bootstrap::dev::shell_image::NAME;
     let run = format!("run -d --network none --cpus 0.01 {image} sleep 2147483647");
     let hibernate_and_wake = async |_| {
         let name = bossctl.succeed(&run.split(' ').collect::<Vec<_>>()).await;

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     process::{Exit, Process},
     requirements, run_dir, wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 
 /// A rate needs two of the node's samples.

@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     registry::{LOGIN, Registry, RegistryAuth},
     wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{pod, secret};
 

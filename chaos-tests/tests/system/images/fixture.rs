@@ -6,7 +6,7 @@ use boss_chaos_tests::{
     registry::{Registry, RegistryAuth},
     vms, wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 pub(super) struct Fixture {
     pub(super) bossctl: Bossctl,

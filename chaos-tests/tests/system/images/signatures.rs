@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     kubernetes_clients::Clients,
     registry::{Registry, RegistryAuth},
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{pod, wait_for_waiting_reason};
 

@@ -18,7 +18,7 @@ use boss_chaos_tests::{
     run_dir::RunDir,
     wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::page::{Step, WORKSTATION};
 

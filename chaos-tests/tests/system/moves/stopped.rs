@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{node_of, wait_until_no_snapshot_is_left, with_claim};
 use crate::hibernation::start;

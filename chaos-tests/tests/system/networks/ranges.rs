@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::{prefix::DENSE_NODE_ADDRESSES, v1};
-use bossctl::dev::shell_image::NAME as IMAGE;
+use bossctl_bootstrap::dev::shell_image::NAME as IMAGE;
 use futures_util::future::join_all;
 use serde_json::json;
 

@@ -8,7 +8,7 @@ use boss_chaos_tests::{
     kubernetes_clients::Clients,
     ports, run_dir,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{source_path, with_sdk};
 

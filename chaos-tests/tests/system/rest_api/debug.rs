@@ -12,7 +12,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::{Sandbox, sandbox::StartOptions};
-use bossctl::dev::shell_image::NAME as IMAGE;
+use bossctl_bootstrap::dev::shell_image::NAME as IMAGE;
 use serde_json::json;
 
 const DEBUG: &str =

@@ -13,7 +13,7 @@ use boss_client::{
     sandbox::{Error, ForkOptions},
 };
 use boss_proto::{snapshots::FORKS_MAX, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use nix::sys::signal::Signal;
 
 use super::{apply, assert_fails, start};

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{apply, start};
 use crate::containers;

@@ -12,7 +12,7 @@ use boss_client::{
     sandbox::{Command, CommandOptions, Error, SnapshotOptions},
 };
 use boss_proto::{snapshots::RESTORING, v1};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::json;
 
 use super::{apply, start};

@@ -7,7 +7,7 @@ use boss_chaos_tests::{
     snapshots::{shell, sleeper},
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{apply, assert_fails, start, status};
 use crate::containers;

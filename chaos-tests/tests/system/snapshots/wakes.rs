@@ -174,7 +174,7 @@ async fn a_sandbox_takes_its_private_image_along_and_no_other_pod_gets_it() {
     let Some(cluster) = cluster(spec, prepare).await else { return };
     let bossctl = Bossctl::of(&cluster);
     let archive = registry.dir().join("shell.tar");
-    std::fs::write(&archive, bossctl::dev::shell_image::build().unwrap()).unwrap();
+    std::fs::write(&archive, bossctl_bootstrap::dev::shell_image::build().unwrap()).unwrap();
     // A layer of its own distinguishes the image from the preloaded one.
     let script = "tar -xf shell.tar layer.tar; tar -cf own.tar registry.yml";
     boss_chaos_tests::vms::run_script(registry.dir(), script, &[]).await;

@@ -8,7 +8,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::{Sandbox, sandbox::SnapshotOptions};
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 /// Forks and restores the pod `box` with this `bossctl`.
 async fn fork_and_restore(bossctl: &Bossctl, snapshot: &str) {

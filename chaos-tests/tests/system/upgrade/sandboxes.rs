@@ -10,7 +10,7 @@ use boss_client::{
     Sandbox,
     sandbox::{AttachOptions, Command, Event, Process, Terminal, TerminalSession},
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{release_dir, wait_for_newest_apply_version};
 

@@ -8,7 +8,7 @@ use boss_chaos_tests::{
     volume_snapshots::restore_after_losses,
     wait,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 
 use super::{Fixture, bytes};
 use crate::restore::{restore_alongside, switch_to_restored};

@@ -13,17 +13,13 @@ use boss_proto::{
     kind::Kind,
     v1::{AuditFilter, ReadAuditRequest, ReadAuditResponse},
 };
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde_json::Value;
 use tonic::Streaming;
 
 use super::{
     Anchors, CommittedHead, format_record, head_in_record, heads_from_cluster, verification_failed,
-};
-use crate::{
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
 };
 
 /// The number of writes remembered for deduplication. In the merged log, the servers' records of

@@ -9,15 +9,9 @@ use boss_base::{
     tls::{Files, PeerCertificate, renewal},
 };
 use boss_proto::labels;
-
-use crate::{
-    args::{self, Global},
-    failure::{Exit, Failure, chain},
-    output,
-    provision::{Cluster, Server},
-    session::Session,
-    terminal,
-};
+use bossctl_args as args;
+use bossctl_bootstrap::provision::{Cluster, Server};
+use bossctl_runtime::{Exit, Failure, Global, Session, chain, output, terminal};
 
 const ACTION: &str = "cannot issue the certificate";
 

@@ -8,15 +8,10 @@ use boss_base::{
     tls::{Identity, PemSource, PemSources},
 };
 use boss_proto::v1::RenewUserCertificateRequest;
-
-use crate::{
-    args::{self, Global},
-    certificate,
-    context::Contexts,
-    failure::{Exit, Failure, chain},
-    output,
-    session::{SelectedContext, Session},
-    terminal,
+use bossctl_args as args;
+use bossctl_bootstrap::context::Contexts;
+use bossctl_runtime::{
+    Exit, Failure, Global, SelectedContext, Session, certificate, chain, output, terminal,
 };
 
 const ACTION: &str = "cannot renew your certificate";

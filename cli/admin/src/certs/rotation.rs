@@ -5,13 +5,8 @@ use std::path::Path;
 
 use boss_base::pki::{self, CaCertificate};
 use boss_proto::v1::{CertificatesStatusResponse, SetTrustRequest};
-
-use crate::{
-    failure::{Exit, Failure},
-    provision::Cluster,
-    session::Session,
-    terminal,
-};
+use bossctl_bootstrap::provision::Cluster;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 const ACTION: &str = "cannot replace the CA";
 

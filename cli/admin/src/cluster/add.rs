@@ -4,16 +4,11 @@
 use std::path::Path;
 
 use boss_proto::{ids::Uid, v1};
+use bossctl_args as args;
+use bossctl_bootstrap::provision::{Cluster, Server};
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 use super::parse_server;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    provision::{Cluster, Server},
-    session::Session,
-    terminal,
-};
 
 /// The hint for an error that has none of its own.
 const MEMBERS_HINT: &str = "bossctl cluster members shows the servers and the change in progress";

@@ -4,14 +4,8 @@
 use std::time::Duration;
 
 use boss_proto::{ids::Uid, v1};
-
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 /// How often to poll a membership change. The controller that performs it runs at the same
 /// interval.

@@ -1,14 +1,8 @@
 //! `bossctl cluster check-hashes`: reports whether the servers have the same state.
 
 use boss_proto::v1;
-
-use crate::{
-    args::ReportFormat,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::ReportFormat;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 pub(super) async fn run(format: ReportFormat, session: &Session) -> Result<Exit, Failure> {
     let check = terminal::with_spinner("comparing", session.client.check_hashes()).await;

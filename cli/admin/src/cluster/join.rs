@@ -6,16 +6,12 @@ use std::path::{Path, PathBuf};
 
 use boss_base::sealing::KeyRing;
 use boss_proto::v1::{JoinRequest, JoinResponse, JoinTokenContents};
+use bossctl_args as args;
+use bossctl_bootstrap::provision::{AcceptedJoin, Joining, Server};
+use bossctl_runtime::{Exit, Failure, Global, output, terminal};
 
 use super::parse_server;
-use crate::{
-    args::{self, Global},
-    commands::joining::{ACTION, client, join_failure, read_token},
-    failure::{Exit, Failure},
-    output,
-    provision::{AcceptedJoin, Joining, Server},
-    terminal,
-};
+use crate::joining::{ACTION, client, join_failure, read_token};
 
 pub(super) async fn run(args: &args::Join, global: &Global) -> Result<Exit, Failure> {
     // The id 0 is a placeholder until the join response assigns the real id.

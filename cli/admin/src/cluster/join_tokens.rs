@@ -5,15 +5,10 @@ use std::path::PathBuf;
 
 use boss_gateway::tokens::{JOIN_TOKEN_HEADERS, join_token_cells};
 use boss_proto::v1;
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 use super::write_private;
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
 
 pub(super) async fn run(args: args::JoinToken, session: &Session) -> Result<Exit, Failure> {
     match args {
@@ -30,7 +25,7 @@ pub(super) async fn run(args: args::JoinToken, session: &Session) -> Result<Exit
 }
 
 /// Revokes a token, so that it can no longer be used to join.
-pub(in crate::commands) async fn revoke(id: &str, session: &Session) -> Result<Exit, Failure> {
+pub(crate) async fn revoke(id: &str, session: &Session) -> Result<Exit, Failure> {
     let revoked = session.client.revoke_join_token(id.to_owned()).await;
     revoked.map_err(|error| {
         Failure::from_client(format!("cannot revoke join token {id}"), &error)
@@ -41,7 +36,7 @@ pub(in crate::commands) async fn revoke(id: &str, session: &Session) -> Result<E
 }
 
 /// Creates a token and prints it, or writes it to a file that only its owner can read.
-pub(in crate::commands) async fn create(
+pub(crate) async fn create(
     request: v1::CreateJoinTokenRequest,
     out: Option<PathBuf>,
     session: &Session,
@@ -60,7 +55,7 @@ pub(in crate::commands) async fn create(
 }
 
 /// Prints a table of the stored tokens.
-pub(in crate::commands) async fn list(session: &Session) -> Result<Exit, Failure> {
+pub(crate) async fn list(session: &Session) -> Result<Exit, Failure> {
     let tokens = session.client.join_tokens().await;
     let tokens =
         tokens.map_err(|error| Failure::from_client("cannot list join tokens", &error))?.tokens;

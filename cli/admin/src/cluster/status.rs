@@ -4,14 +4,8 @@
 use std::collections::BTreeSet;
 
 use boss_proto::v1;
-
-use crate::{
-    args::StatusFormat,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use bossctl_args::StatusFormat;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 /// Enough digits to distinguish state hashes and storage ids.
 const HASH_DIGITS: usize = 12;

@@ -11,19 +11,20 @@ use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt};
 
 use boss_client::Client;
 use boss_proto::v1;
+use bossctl_args::{ClusterDown, ClusterUp, Service};
+use bossctl_bootstrap::{
+    dev::Lock,
+    provision::{self, Cluster, Node, POD_USER, Plan},
+};
+use bossctl_runtime::{Exit, Failure, Global, chain, terminal};
 
 use crate::{
-    args::{ClusterDown, ClusterUp, Global, Service},
-    commands::{doctor, joining},
-    dev::Lock,
-    failure::{Exit, Failure, chain},
+    doctor, joining,
     machine::{
         self, Machine, io_failure,
         services::{self, Services},
         setup,
     },
-    provision::{self, Cluster, Node, POD_USER, Plan},
-    terminal,
 };
 
 const ACTION: &str = "cannot set up this machine";

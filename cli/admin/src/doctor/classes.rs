@@ -8,12 +8,11 @@ use boss_proto::{
     sandbox_classes::UnavailableCause,
     v1::{Node, SandboxClassStatus},
 };
+use bossctl_args::Service;
+use bossctl_bootstrap::dev;
 
 use super::{Check, Finding, Status};
-use crate::{
-    args::Service,
-    machine::{self, Machine},
-};
+use crate::machine::Machine;
 
 /// The prefix of the names of these checks.
 pub(super) const PREFIX: &str = "class/";
@@ -126,7 +125,7 @@ pub(super) fn check_on_machine(machine: &Machine) -> Vec<Finding> {
                 .skipped("configured in node.toml", "bossctl doctor cluster shows its health");
         }
         let mut missing = programs.to_vec();
-        missing.retain(|program| machine::find_program(program).is_none());
+        missing.retain(|program| dev::find_program(program).is_none());
         if programs == VM_PROGRAMS && !has_guest_kernel() {
             missing.push("a guest kernel");
         }

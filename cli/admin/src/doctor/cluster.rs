@@ -8,9 +8,9 @@ use boss_proto::{
     intent::Pressure,
     v1::{self, CertificatesStatusResponse, ClusterStatusResponse, ServerStatus},
 };
+use bossctl_runtime::{Failure, Session, output};
 
 use super::{Check, Finding, classes, problems_or};
-use crate::{failure::Failure, output, session::Session};
 
 /// A short timeout, because `doctor` is often run against a cluster that does not respond.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,16 +2,14 @@
 //! before the agent runs, and covers servers and iptables-legacy too.
 
 use boss_base::firewall::{self, BlockingChain, Manager, Packet, Traffic};
+use bossctl_args::Service;
 
 use super::{
     Check, Finding,
     host::{read, run},
     problems_or,
 };
-use crate::{
-    args::Service,
-    machine::{self, Machine},
-};
+use crate::machine::{self, Machine};
 
 const CHECK: Check<'static> = Check("firewall");
 const VXLAN_PORT: u16 = 8472;

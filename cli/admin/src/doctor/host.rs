@@ -7,11 +7,11 @@ use std::{
     process::{Command, Stdio},
 };
 
+use bossctl_args::Service;
+use bossctl_bootstrap::dev;
+
 use super::{Check, Finding, firewall};
-use crate::{
-    args::Service,
-    machine::{self, Machine},
-};
+use crate::machine::{self, Machine};
 
 const KERNEL_MIN: [u32; 2] = [5, 12];
 /// The kernel modules for root file systems, pod networks, traffic between nodes, and packet
@@ -66,8 +66,7 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
 
 /// Runs a program and returns its standard output, or the reason why it failed.
 pub(super) fn run(program: &str, args: &[&str]) -> Result<String, String> {
-    let path =
-        machine::find_program(program).ok_or_else(|| format!("{program} is not installed"))?;
+    let path = dev::find_program(program).ok_or_else(|| format!("{program} is not installed"))?;
     let output = Command::new(path).args(args).stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("{program}: {error}"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();

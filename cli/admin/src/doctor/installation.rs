@@ -4,14 +4,12 @@
 use std::{fs, io};
 
 use boss_base::clock::{Clock, SystemClock};
+use bossctl_args::Service;
+use bossctl_bootstrap::dev::{self, Health};
+use bossctl_runtime::output;
 
 use super::{Check, Finding};
-use crate::{
-    args::Service,
-    dev::{self, Health},
-    machine::{Machine, services::Services},
-    output,
-};
+use crate::machine::{Machine, services::Services};
 
 pub(super) async fn check(machine: &Machine) -> Vec<Finding> {
     let listed = fs::read_dir(&machine.config);

@@ -7,17 +7,15 @@ use std::{
 };
 
 use boss_proto::v1;
+use bossctl_args::Service;
+use bossctl_runtime::output;
 use tokio::{
     net::{TcpStream, lookup_host},
     time::timeout,
 };
 
 use super::{Check, Finding};
-use crate::{
-    args::Service,
-    machine::{Machine, services::Services},
-    output,
-};
+use crate::machine::{Machine, services::Services};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -1,10 +1,11 @@
 //! Finds routes and routing rules, usually those of a VPN, that divert the traffic of pods.
 
 use boss_proto::prefix::{PODS, Prefix, SERVICES};
+use bossctl_args::Service;
 use serde_json::Value;
 
 use super::{Check, Finding, host::run, problems_or};
-use crate::{args::Service, machine::Machine};
+use crate::machine::Machine;
 
 const CHECK: Check<'static> = Check("routes");
 const MAIN_TABLE: &str = "main";

@@ -21,6 +21,8 @@ use boss_proto::{
     v1::{ObjectMeta, Pod, StorageSnapshot, StorageSnapshotSpec},
 };
 use boss_raft::state::feasible::ResourceAmounts;
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 use futures_util::{StreamExt, future::join_all, stream};
 use serde_json::json;
 use tokio::time::timeout;
@@ -30,17 +32,7 @@ use super::{
     moves::{CONCURRENT_MOVES_MAX, FailedMove, move_away},
     snapshots,
 };
-use crate::{
-    args,
-    commands::{
-        cordon::{self, Scheduling},
-        target,
-    },
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use crate::cordon::{self, Scheduling};
 
 /// The last fifth of the time, and at most this much, is for listing what is left.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(5);

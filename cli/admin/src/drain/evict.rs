@@ -5,19 +5,15 @@ use std::{collections::BTreeSet, time::Duration};
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{DeleteOptions, Deleted, Error};
 use boss_proto::{ids::Uid, v1::Pod};
+use bossctl_args as args;
+use bossctl_runtime::{
+    Exit, Failure, Session, bulk,
+    deletion::{Deletion, Waiter},
+    terminal,
+};
 use futures_util::StreamExt;
 
 use super::key_of;
-use crate::{
-    args,
-    commands::{
-        bulk,
-        delete::{self, Deletion},
-    },
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// A rejected eviction still adds an entry to the Raft log, so retries are no more frequent than
 /// this.
@@ -76,14 +72,13 @@ pub(super) async fn evict_all(
     }
     failures.iter().for_each(|failure| terminal::note(&failure.to_string()));
     let remaining = deadline.saturating_sub(SystemClock.monotonic());
-    let delete_args = args::Delete {
-        dry_run: args.cordon.dry_run,
-        // Whole seconds read better in messages.
-        wait_timeout: Duration::from_secs(remaining.as_secs() + 1),
-        ..args::Delete::with_defaults()
-    };
-    let wait_failure = delete::wait_for(evicted, &delete_args, session).await;
-    failures.first().map(|failure| failure.exit).or(wait_failure)
+    // Whole seconds read better in messages.
+    let timeout = Duration::from_secs(remaining.as_secs() + 1);
+    let mut waiter = Waiter { session, is_dry_run, no_wait: false, timeout, first_failure: None };
+    for batch in bulk::batches(evicted, |deletion| Some(deletion.key.clone())) {
+        waiter.wait_for(batch.into_iter().map(Ok).collect()).await;
+    }
+    failures.first().map(|failure| failure.exit).or(waiter.first_failure)
 }
 
 async fn evict(pod: &Pod, args: &args::Drain, session: &Session) -> Result<Deleted, Error> {

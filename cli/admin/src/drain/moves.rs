@@ -17,16 +17,11 @@ use boss_proto::{
     object::Resource,
     v1::{Node, PersistentVolumeClaim, Pod},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 use futures_util::{StreamExt, stream};
 
 use super::{decide, key_of};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
 
 /// More moves at once would lengthen the pause of each.
 pub(super) const CONCURRENT_MOVES_MAX: usize = 4;

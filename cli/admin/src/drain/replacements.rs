@@ -16,13 +16,9 @@ use boss_proto::{
     selector,
     v1::{Condition, Pod},
 };
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 use super::key_of;
-use crate::{
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -3,12 +3,7 @@
 use std::time::Duration;
 
 use boss_base::clock::{Clock, SystemClock};
-
-use crate::{
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 /// The delay between polls. Polling is expensive, because it lists all snapshots and nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

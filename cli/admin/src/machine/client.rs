@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use boss_client::{Client, Config, Credentials, Deadlines, Endpoint, Source};
+use bossctl_args::Service;
 
 use super::Machine;
-use crate::args::Service;
 
 /// The deadline of a call. It is short, so that a caller soon notices a service that has exited.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -13,7 +13,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 impl Machine {
     /// A client with the node's certificate: a machine that has joined has no other credentials.
     #[must_use]
-    pub fn node_client(&self) -> Option<Client> {
+    pub(crate) fn node_client(&self) -> Option<Client> {
         let path = |key: &str| self.path(Service::Node, key);
         let servers = self.setting(Service::Node, "servers")?;
         let servers = servers.as_array()?.iter();

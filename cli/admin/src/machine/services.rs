@@ -9,17 +9,14 @@ use std::{
 };
 
 use boss_base::files;
+use bossctl_args::Service;
+use bossctl_bootstrap::dev::{self, background};
+use bossctl_runtime::{Exit, Failure, chain, output};
 
-use super::{Machine, find_program, io_failure, setup};
-use crate::{
-    args::Service,
-    dev::{self, background},
-    failure::{Exit, Failure, chain},
-    output,
-};
+use super::{Machine, io_failure, setup};
 
-const SERVER_UNIT: &str = include_str!("../../../docs/systemd/boss-server.service");
-const NODE_UNIT: &str = include_str!("../../../docs/systemd/boss-node.service");
+const SERVER_UNIT: &str = include_str!("../../../../docs/systemd/boss-server.service");
+const NODE_UNIT: &str = include_str!("../../../../docs/systemd/boss-node.service");
 /// Distinguishes a unit that bossctl wrote from an operator's.
 const UNIT_HEADER: &str = "# Written by `bossctl cluster up`. Change it with `systemctl edit`.\n";
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -32,16 +29,16 @@ const STOP_PODS_FILE: &str = "stop-pods";
 const LAST_LINES: usize = 8;
 
 /// The services of one machine.
-pub struct Services<'a> {
+pub(crate) struct Services<'a> {
     machine: &'a Machine,
     /// Whether systemd runs them.
-    pub has_systemd: bool,
+    pub(crate) has_systemd: bool,
 }
 
 /// Returns the path of a service's binary.
-pub fn binary_path(service: Service) -> Result<PathBuf, Failure> {
+pub(crate) fn binary_path(service: Service) -> Result<PathBuf, Failure> {
     let name = service.binary_name();
-    find_program(name).ok_or_else(|| {
+    dev::find_program(name).ok_or_else(|| {
         let reason = "not found next to bossctl or in PATH";
         Failure::new(Exit::Failed, format!("cannot find {name}"), reason)
             .with_hint(format!("install the package {name}"))
@@ -51,14 +48,14 @@ pub fn binary_path(service: Service) -> Result<PathBuf, Failure> {
 impl<'a> Services<'a> {
     /// Detects systemd as `sd_booted` does.
     #[must_use]
-    pub fn detect(machine: &'a Machine) -> Self {
+    pub(crate) fn detect(machine: &'a Machine) -> Self {
         let has_systemd = machine.is_standard && Path::new("/run/systemd/system").is_dir();
         Self { machine, has_systemd }
     }
 
     /// Whether the service is running.
     #[must_use]
-    pub fn is_running(&self, service: Service) -> bool {
+    pub(crate) fn is_running(&self, service: Service) -> bool {
         if self.has_systemd {
             systemctl(&["is-active", service.binary_name()]).is_ok()
         } else {
@@ -67,7 +64,7 @@ impl<'a> Services<'a> {
     }
 
     /// Starts the service unless it is running. With systemd, also enables it at boot.
-    pub fn start(&self, service: Service) -> Result<(), Failure> {
+    pub(crate) fn start(&self, service: Service) -> Result<(), Failure> {
         if self.has_systemd {
             install_unit(service)?;
             return systemctl(&["enable", "--now", service.binary_name()]);
@@ -76,7 +73,7 @@ impl<'a> Services<'a> {
             return Ok(());
         }
         let mut command = Command::new(binary_path(service)?);
-        command.env("PATH", super::service_path());
+        command.env("PATH", dev::service_path());
         command.arg("--config").arg(self.machine.config_file(service)).current_dir("/");
         if service == Service::Server && setup::is_initializing(self.machine) {
             command.arg("--initialize");
@@ -96,7 +93,7 @@ impl<'a> Services<'a> {
     }
 
     /// Stops the service. Pods keep running.
-    pub async fn stop(&self, service: Service) -> Result<(), Failure> {
+    pub(crate) async fn stop(&self, service: Service) -> Result<(), Failure> {
         if self.has_systemd {
             return if self.has_unit(service) {
                 systemctl(&["stop", service.binary_name()])
@@ -110,7 +107,7 @@ impl<'a> Services<'a> {
     }
 
     /// Stops the service and its pods, and disables it at boot.
-    pub async fn shut_down(&self, service: Service) -> Result<(), Failure> {
+    pub(crate) async fn shut_down(&self, service: Service) -> Result<(), Failure> {
         let request = self.machine.data_directory(Service::Node).join(STOP_PODS_FILE);
         // An agent that has not created its directory yet has no pods.
         let has_pods = service == Service::Node
@@ -131,7 +128,7 @@ impl<'a> Services<'a> {
     /// Whether the service stopped without `cluster down`, which also disables its unit. Only
     /// detectable with systemd.
     #[must_use]
-    pub fn was_interrupted(&self, service: Service) -> bool {
+    pub(crate) fn was_interrupted(&self, service: Service) -> bool {
         self.has_systemd
             && !self.is_running(service)
             && systemctl(&["is-enabled", service.binary_name()]).is_ok()
@@ -139,7 +136,7 @@ impl<'a> Services<'a> {
 
     /// Returns the command that shows the service's log.
     #[must_use]
-    pub fn log_command(&self, service: Service) -> String {
+    pub(crate) fn log_command(&self, service: Service) -> String {
         if self.has_systemd {
             format!("journalctl -u {}", service.binary_name())
         } else {
@@ -149,7 +146,7 @@ impl<'a> Services<'a> {
 
     /// Returns the last lines of the service's log, each indented and preceded by a line break.
     #[must_use]
-    pub fn last_lines(&self, service: Service) -> String {
+    pub(crate) fn last_lines(&self, service: Service) -> String {
         let bytes = if self.has_systemd {
             let mut journal = Command::new("journalctl");
             journal.args([

@@ -3,14 +3,12 @@
 use std::{fs, io, path::Path};
 
 use boss_base::files;
+use bossctl_args::Service;
+use bossctl_bootstrap::provision::{self, Cluster, Plan};
+use bossctl_runtime::{Exit, Failure};
 use toml::{Table, Value};
 
 use super::{Machine, io_failure};
-use crate::{
-    args::Service,
-    failure::{Exit, Failure},
-    provision::{self, Cluster, Plan},
-};
 
 /// The cluster directory has this name until the machine's own files are complete.
 const STAGING_DIR: &str = "cluster.new";
@@ -20,16 +18,16 @@ const INITIALIZE: &str = "# Removed once the cluster exists.\nBOSS_OPTIONS=--ini
 /// Browsers and curl resolve every name below `localhost` to this machine.
 const SANDBOX_DOMAIN: &str = "boss.localhost";
 /// The offset of the sandbox proxy's port from the API port, as in `dev up`.
-pub const PROXY_PORT_OFFSET: u16 = 5;
+pub(crate) const PROXY_PORT_OFFSET: u16 = 5;
 
 /// Whether the creation of a cluster was interrupted after its keys were generated.
 #[must_use]
-pub fn is_staged(machine: &Machine) -> bool {
+pub(crate) fn is_staged(machine: &Machine) -> bool {
     provision::exists(&machine.config.join(STAGING_DIR))
 }
 
 /// Generates the keys and certificates of a new cluster.
-pub fn stage(machine: &Machine, plan: &Plan) -> Result<(), Failure> {
+pub(crate) fn stage(machine: &Machine, plan: &Plan) -> Result<(), Failure> {
     for path in [machine.cluster_directory(), machine.config.join("tls")] {
         require_empty(&path)?;
     }
@@ -44,7 +42,7 @@ pub fn stage(machine: &Machine, plan: &Plan) -> Result<(), Failure> {
 }
 
 /// Copies the files of the staged cluster's server and node to their places.
-pub fn install_staged(machine: &Machine) -> Result<(), Failure> {
+pub(crate) fn install_staged(machine: &Machine) -> Result<(), Failure> {
     let cluster = Cluster::open(&machine.config.join(STAGING_DIR))?;
     write(&machine.config.join(OPTIONS_FILE), INITIALIZE, files::PUBLIC)?;
     let plan = cluster.plan();
@@ -72,7 +70,7 @@ pub fn install_staged(machine: &Machine) -> Result<(), Failure> {
 
 /// Completes the configuration that was written during the join. If `ca_key_pem` is given, installs
 /// the CA key so that the server can sign certificates.
-pub fn install_joined(
+pub(crate) fn install_joined(
     machine: &Machine,
     service: Service,
     ca_key_pem: Option<&str>,
@@ -89,13 +87,13 @@ pub fn install_joined(
 
 /// Whether the server has yet to form the cluster.
 #[must_use]
-pub fn is_initializing(machine: &Machine) -> bool {
+pub(crate) fn is_initializing(machine: &Machine) -> bool {
     fs::read_to_string(machine.config.join(OPTIONS_FILE)).is_ok_and(|text| text == INITIALIZE)
 }
 
 /// Removes `--initialize`. Otherwise the server would form a second cluster with the same keys
 /// after losing its disk.
-pub fn set_initialized(machine: &Machine) -> Result<(), Failure> {
+pub(crate) fn set_initialized(machine: &Machine) -> Result<(), Failure> {
     if !is_initializing(machine) {
         return Ok(());
     }
@@ -104,7 +102,7 @@ pub fn set_initialized(machine: &Machine) -> Result<(), Failure> {
 }
 
 /// Fails if the directory is not empty, because its files would belong to an earlier cluster.
-pub fn require_empty(directory: &Path) -> Result<(), Failure> {
+pub(crate) fn require_empty(directory: &Path) -> Result<(), Failure> {
     let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
     if entries.all(|entry| entry.file_name() == provision::LOST_AND_FOUND) {
         return Ok(());
@@ -124,7 +122,7 @@ fn configure(
     let parsed = read(generated)?.parse::<Table>().map_err(io::Error::other);
     let mut table = parsed.map_err(io_failure(generated))?;
     let data = machine.data.join(service.short_name()).display().to_string();
-    table.insert(service.data_key().to_owned(), data.into());
+    table.insert(super::data_key(service).to_owned(), data.into());
     if let Some(api) = table.get("listen").and_then(|listen| port(listen.get("api")?)) {
         let port = api.saturating_add(PROXY_PORT_OFFSET);
         let url = format!("http://{SANDBOX_DOMAIN}:{port}");
@@ -164,8 +162,9 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use bossctl_args::MachineDirectory;
+
     use super::*;
-    use crate::args::MachineDirectory;
 
     fn machine(directory: &Path) -> Machine {
         Machine::from_args(&MachineDirectory { dir: Some(directory.to_owned()) }).unwrap()

@@ -19,19 +19,12 @@ use boss_proto::{
     },
     v1::{CreateJoinTokenRequest, NodeGroup, NodeGroupMember, NodeGroupStatus, NodeScope},
 };
+use bossctl_args::AutoscaleNodes;
+use bossctl_runtime::{Exit, Failure, Session, holder_identity, output, terminal};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::Mutex,
-};
-
-use crate::{
-    args::AutoscaleNodes,
-    commands::holder_identity,
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

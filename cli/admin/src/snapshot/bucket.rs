@@ -12,15 +12,10 @@ use boss_base::{
 };
 use boss_bucket::{Bucket, Error, Settings};
 use boss_raft::backup;
+use bossctl_runtime::{Exit, Failure, Session, chain, output, terminal};
 use futures_util::TryStreamExt;
 
 use super::{PartialFile, describe};
-use crate::{
-    failure::{Exit, Failure, chain},
-    output,
-    session::Session,
-    terminal,
-};
 
 /// Makes the leader write a backup now.
 pub(super) async fn back_up(session: &Session) -> Result<Exit, Failure> {

@@ -18,6 +18,8 @@ use boss_verify::{
     run::{Plan, Report, Target},
     workload::Stop,
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -25,12 +27,6 @@ use tokio::{
 };
 
 use super::{CANARY_RATE, show, verify};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 /// How long a scrape may take. Collectors send their request immediately.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,14 +10,13 @@ use boss_verify::{
     history::{FaultOutcome, Recorder},
     workload::Stop,
 };
+use bossctl_args::Faults;
 use futures_util::future::{Either, select};
 use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
 };
 use tonic::Code;
-
-use crate::args::Faults;
 
 /// The timeout for one invocation of the hook. After it the outcome is unknown.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(120);

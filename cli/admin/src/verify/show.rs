@@ -6,9 +6,8 @@ use boss_verify::{
     checkers::{Verdict, guarantees::CheckResult},
     run::{Latencies, Plan, Report},
 };
+use bossctl_args::ReportFormat;
 use serde_json::{Value, json};
-
-use crate::args::ReportFormat;
 
 /// Formats the whole report of a run.
 pub(super) fn report(report: &Report, plan: &Plan, format: ReportFormat) -> String {

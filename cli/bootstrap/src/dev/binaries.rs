@@ -1,13 +1,17 @@
-//! Locates the server and node binaries: next to this executable, then in PATH.
+//! Locates the server and node binaries, and the programs that they need: next to this executable, then in PATH.
 
 use std::{
     env,
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use super::Error;
+
+/// Additional directories to search for programs. Debian omits them from the `PATH` of non-root
+/// users.
+const SYSTEM_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 
 /// The binaries that a cluster runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +39,25 @@ impl Binaries {
         };
         Ok(Self { server: find("boss-server")?, node: find("boss-node")? })
     }
+}
+
+/// Returns the `PATH` for a server or an agent, so that it finds the programs that `doctor` finds.
+#[must_use]
+pub fn service_path() -> OsString {
+    let mut path =
+        env::var_os("PATH").filter(|path| !path.is_empty()).unwrap_or("/usr/bin:/bin".into());
+    path.push(format!(":{}", SYSTEM_PATH.join(":")));
+    path
+}
+
+/// Finds an executable next to this one, or else in the `PATH`.
+#[must_use]
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let exe_dir = env::current_exe().ok().and_then(|path| path.parent().map(Path::to_owned));
+    let path = env::var_os("PATH").unwrap_or_default();
+    let path_dirs = env::split_paths(&path).filter(|directory| directory.is_absolute());
+    let directories = exe_dir.into_iter().chain(path_dirs).chain(SYSTEM_PATH.map(PathBuf::from));
+    directories.map(|directory| directory.join(name)).find(|path| is_executable(path))
 }
 
 fn is_executable(path: &Path) -> bool {

@@ -290,7 +290,7 @@ fn command(member: &Member, binaries: &Binaries, initialize: bool) -> Result<Com
         Role::Node => (&binaries.node, "node.toml"),
     };
     let mut command = Command::new(binary);
-    command.env("PATH", crate::machine::service_path());
+    command.env("PATH", super::service_path());
     command.arg("--config").arg(member.directory.join(config)).current_dir(&member.directory);
     if initialize {
         command.arg("--initialize");

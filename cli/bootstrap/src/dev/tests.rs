@@ -3,7 +3,7 @@
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use bossctl::{
+use crate::{
     dev::{self, Binaries, Error, Local},
     provision::{self, Cluster, Node, Plan, Server},
 };

@@ -11,7 +11,7 @@ use super::{age, clean, rfc3339, table};
 
 /// The annotation in which `bossctl apply` records which fields the last manifest set, without
 /// their values.
-pub const APPLIED_FIELDS: &str = "boss.dev/applied-fields";
+const APPLIED_FIELDS: &str = "boss.dev/applied-fields";
 /// Wide enough for the longest label here.
 const LABEL_WIDTH: usize = 18;
 

@@ -6,52 +6,48 @@ use boss_client::Query;
 use boss_proto::{key::Key, kind::Kind, v1};
 
 use super::Target;
-use crate::{
-    commands::{apply, manifests},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use crate::{Exit, Failure, Session, manifests, terminal};
 
 /// The object selection given on a command line.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::commands) struct ObjectSelection<'a> {
-    pub(in crate::commands) references: &'a [String],
-    pub(in crate::commands) files: &'a [PathBuf],
-    pub(in crate::commands) labels: Option<&'a str>,
-    pub(in crate::commands) fields: Option<&'a str>,
+pub struct ObjectSelection<'a> {
+    /// `KIND`, `KIND NAME...` or `KIND/NAME...`.
+    pub references: &'a [String],
+    /// The manifests whose objects are selected, instead of `references`.
+    pub files: &'a [PathBuf],
+    /// The label selector.
+    pub labels: Option<&'a str>,
+    /// The field selector.
+    pub fields: Option<&'a str>,
     /// Whether a kind without names selects all its objects.
-    pub(in crate::commands) all: bool,
-    pub(in crate::commands) all_namespaces: bool,
+    pub all: bool,
+    /// Whether selectors apply to every namespace, instead of the session's.
+    pub all_namespaces: bool,
 }
 
 const ACTION: &str = "cannot select objects";
 
 impl<'a> ObjectSelection<'a> {
     /// Builds the selection for a command that takes names, `--selector` and `--all`.
-    pub(in crate::commands) fn new(
-        references: &'a [String],
-        labels: Option<&'a str>,
-        all: bool,
-    ) -> Self {
+    pub fn new(references: &'a [String], labels: Option<&'a str>, all: bool) -> Self {
         Self { references, labels, all, ..Self::default() }
     }
 
     /// Returns the keys of the named objects, whether or not they exist, or of those that match the
     /// selectors.
-    pub(in crate::commands) async fn keys(self, session: &Session) -> Result<Vec<Key>, Failure> {
+    pub async fn keys(self, session: &Session) -> Result<Vec<Key>, Failure> {
         Ok(self.keys_with_uids(session).await?.into_iter().map(|(key, _)| key).collect())
     }
 
     /// Like `keys`, but also returns the uid of each object that a selector matched.
-    pub(in crate::commands) async fn keys_with_uids(
+    pub async fn keys_with_uids(
         self,
         session: &Session,
     ) -> Result<Vec<(Key, Option<String>)>, Failure> {
         if !self.files.is_empty() {
             let objects = manifests::objects(self.files).into_iter();
             return objects
-                .map(|object| Ok((apply::resolve_key(&mut object?, session)?, None)))
+                .map(|object| Ok((manifests::resolve_key(&mut object?, session)?, None)))
                 .collect();
         }
         let has_selector = self.all || self.labels.is_some() || self.fields.is_some();
@@ -78,10 +74,7 @@ impl<'a> ObjectSelection<'a> {
     }
 
     /// Like `keys`, but fails if nothing is selected.
-    pub(in crate::commands) async fn non_empty_keys(
-        self,
-        session: &Session,
-    ) -> Result<Vec<Key>, Failure> {
+    pub async fn non_empty_keys(self, session: &Session) -> Result<Vec<Key>, Failure> {
         let keys = self.keys(session).await?;
         if keys.is_empty() {
             return Err(Failure::new(Exit::NotFound, ACTION, "no object matches the selector"));
@@ -111,10 +104,7 @@ impl<'a> ObjectSelection<'a> {
 
 /// Runs `act` on each object, reporting failures and continuing. Returns the exit code of the first
 /// failure.
-pub(in crate::commands) async fn for_each(
-    keys: Vec<Key>,
-    act: impl AsyncFn(&Key) -> Result<(), Failure>,
-) -> Exit {
+pub async fn for_each(keys: Vec<Key>, act: impl AsyncFn(&Key) -> Result<(), Failure>) -> Exit {
     let mut first_failure = None;
     for key in &keys {
         if let Err(failure) = act(key).await {

@@ -1,22 +1,22 @@
-//! Helpers that fetch a pod and extract it from an API object.
+//! Gets single objects from the servers.
 
-use boss_proto::{
-    key::Key,
-    v1::{self, object::Body},
-};
+use boss_client::Read;
+use boss_proto::{key::Key, object::Resource, v1};
 
-use super::get;
-use crate::{failure::Failure, session::Session};
+use crate::{Failure, Session};
 
-/// Fetches the current state of a pod.
-pub(super) async fn fetch_pod(key: &Key, session: &Session) -> Result<v1::Pod, Failure> {
-    Ok(pod_of(&get::fetch(key, session).await?).cloned().unwrap_or_default())
+/// Gets one object with a linearizable read.
+pub async fn fetch(key: &Key, session: &Session) -> Result<v1::Object, Failure> {
+    fetch_at(key, Read::Linearizable, session).await
 }
 
-/// Returns the object as a pod, if it is one.
-pub(super) fn pod_of(object: &v1::Object) -> Option<&v1::Pod> {
-    match &object.body {
-        Some(Body::Pod(pod)) => Some(pod),
-        _ => None,
-    }
+/// Gets one object with the consistency, or at the revision, that `read` specifies.
+pub async fn fetch_at(key: &Key, read: Read, session: &Session) -> Result<v1::Object, Failure> {
+    let result = session.client.get_at(key, read).await;
+    result.map_err(|error| Failure::from_client(format!("cannot get {key}"), &error))
+}
+
+/// Fetches the current state of a pod.
+pub async fn fetch_pod(key: &Key, session: &Session) -> Result<v1::Pod, Failure> {
+    Ok(v1::Pod::try_from_object(fetch(key, session).await?).unwrap_or_default())
 }

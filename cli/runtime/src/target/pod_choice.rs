@@ -2,20 +2,12 @@
 //! or a Service.
 
 use boss_client::{Client, Detail, Error, Query};
-use boss_proto::{intent::PodPhase, kind::Kind, v1};
+use boss_proto::{intent::PodPhase, kind::Kind, object::Resource, v1};
 
-use crate::{
-    commands::{get, observe, pod_selector},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use crate::{Exit, Failure, Session, pod_selector, terminal};
 
 /// Resolves `web`, `pod/web` or `deployment/web` to the name of a pod.
-pub(in crate::commands) async fn running_pod(
-    text: &str,
-    session: &Session,
-) -> Result<String, Failure> {
+pub async fn running_pod(text: &str, session: &Session) -> Result<String, Failure> {
     let (kind, name) = kind_and_name(text)?;
     if kind == Kind::Pod {
         return Ok(name);
@@ -34,7 +26,7 @@ pub(in crate::commands) async fn running_pod(
 const NO_RUNNING_POD: &str = "none of its pods is running";
 
 /// Parses `KIND/NAME`. A bare name refers to a pod.
-pub(in crate::commands) fn kind_and_name(text: &str) -> Result<(Kind, String), Failure> {
+pub fn kind_and_name(text: &str) -> Result<(Kind, String), Failure> {
     if text.contains('/') {
         super::parse_one(&[text.to_owned()])
     } else {
@@ -43,13 +35,9 @@ pub(in crate::commands) fn kind_and_name(text: &str) -> Result<(Kind, String), F
 }
 
 /// The query for the pods that a workload or a Service selects.
-pub(in crate::commands) async fn pods_of_workload(
-    kind: Kind,
-    name: &str,
-    session: &Session,
-) -> Result<Query, Failure> {
+pub async fn pods_of_workload(kind: Kind, name: &str, session: &Session) -> Result<Query, Failure> {
     let key = super::key(session, kind, name);
-    let object = terminal::with_spinner("loading", get::fetch(&key, session)).await?;
+    let object = terminal::with_spinner("loading", super::fetch(&key, session)).await?;
     let labels = pod_selector::labels(&object).ok_or_else(|| {
         Failure::bad_input(format!("cannot choose a pod of {key}"), "it selects no pods").with_hint(
             "name a pod, a Deployment, StatefulSet, DaemonSet, ReplicaSet, Job or Service",
@@ -59,7 +47,7 @@ pub(in crate::commands) async fn pods_of_workload(
 }
 
 /// Returns the name of the best of these pods, or `Unavailable` if none is running.
-pub(in crate::commands) async fn best_pod(client: &Client, pods: &Query) -> Result<String, Error> {
+pub async fn best_pod(client: &Client, pods: &Query) -> Result<String, Error> {
     let listed = client.list(pods).await?;
     select_best(&listed.objects).map(str::to_owned).ok_or_else(|| {
         Error::Unavailable(Detail { message: NO_RUNNING_POD.to_owned(), ..Detail::default() })
@@ -69,7 +57,7 @@ pub(in crate::commands) async fn best_pod(client: &Client, pods: &Query) -> Resu
 /// Prefers a ready pod, then a running one, which a user may want to debug. The oldest wins ties,
 /// so that repeated commands reach the same pod.
 fn select_best(objects: &[v1::Object]) -> Option<&str> {
-    let pods = objects.iter().filter_map(observe::pod_of);
+    let pods = objects.iter().filter_map(v1::Pod::from_object);
     let ranked = pods.filter(|pod| PodPhase::of(pod) == PodPhase::Running).filter_map(|pod| {
         let metadata = pod.metadata.as_ref()?;
         let status = pod.status.as_ref()?;

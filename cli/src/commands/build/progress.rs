@@ -4,9 +4,9 @@ use std::{collections::VecDeque, time::Duration};
 
 use boss_client::build::BuildEvent;
 use boss_proto::{builds::StepPhase, v1};
+use bossctl_args as args;
+use bossctl_runtime::{output::clean, terminal};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-
-use crate::{args, output::clean, terminal};
 
 /// How many lines of a failed step are shown, if its output was not printed.
 const TAIL_LINES: usize = 40;

@@ -12,14 +12,12 @@ use std::{
 use boss_client::build::BuildRequest;
 use boss_dockerfile::{Dockerfile, Options, Planned};
 use boss_proto::{image::Reference, intent::NetworkMode, v1};
+use bossctl_args as args;
+use bossctl_runtime::Failure;
 use bytes::Bytes;
 
 use super::ACTION;
-use crate::{
-    args,
-    commands::{image, pod_snapshot, run, variables},
-    failure::Failure,
-};
+use crate::commands::{image, pod_snapshot, run, variables};
 
 /// No more is read of a Dockerfile or a secret. The limits of the cluster are lower.
 const FILE_BYTES_MAX: u64 = 2 << 20;

@@ -8,16 +8,15 @@ use std::{
 };
 
 use boss_client::AccountFolder;
-
-use super::{CONTEXT, cluster_dir};
-use crate::{
-    args::{Cli, Command, DevDirectory},
+use bossctl_args::{Cli, Command, DevDirectory};
+use bossctl_bootstrap::{
     context::Contexts,
     dev,
-    failure::{Exit, Failure},
     provision::{self, Cluster},
-    session,
 };
+use bossctl_runtime::{Exit, Failure, contexts_path};
+
+use super::{CONTEXT, cluster_dir};
 
 const VARIABLE: &str = "BOSS_AUTO_START";
 const ACTION: &str = "cannot start the development cluster";
@@ -31,7 +30,7 @@ pub(crate) fn run(cli: &Cli) -> Result<(), Failure> {
     }
     let dir = std::env::var_os("BOSS_DEV_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
     let directory = cluster_dir(&DevDirectory { dir })?;
-    let config = session::contexts_path(&cli.global)?;
+    let config = contexts_path(&cli.global)?;
     if !is_selected(&directory, &config, cli.global.context.as_deref())? {
         return Ok(());
     }

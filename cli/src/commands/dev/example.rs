@@ -11,17 +11,16 @@ use boss_proto::{
     kind::Kind,
     v1::{self, object::Body},
 };
-use tokio::time::timeout;
-
-use crate::{
-    args,
-    commands::{apply, delete, manifests},
-    dev::Local,
-    failure::{Exit, Failure},
+use bossctl_args as args;
+use bossctl_bootstrap::dev::Local;
+use bossctl_runtime::{
+    Exit, Failure, Session, deletion, manifests,
     output::{self, Format, Scope},
-    session::Session,
     terminal,
 };
+use tokio::time::timeout;
+
+use crate::commands::apply;
 
 /// The time that an example's pod has to start running.
 const RUNNING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -78,7 +77,7 @@ async fn apply_and_show(file: &Path, session: &Session, started: Duration) -> Re
 async fn remove_finished(files: &[std::path::PathBuf], session: &Session) -> Result<(), Failure> {
     for object in manifests::objects(files) {
         let Ok(mut object) = object else { continue };
-        let key = apply::resolve_key(&mut object, session)?;
+        let key = manifests::resolve_key(&mut object, session)?;
         if key.kind != Kind::Pod {
             continue;
         }
@@ -95,7 +94,7 @@ async fn remove_finished(files: &[std::path::PathBuf], session: &Session) -> Res
             Err(Error::NotFound(_)) => continue,
             deleted => deleted.map_err(failed)?,
         };
-        let deleted = delete::wait_for_deletion(&session.client, &key, &uid, REMOVAL_TIMEOUT);
+        let deleted = deletion::wait_for_deletion(&session.client, &key, &uid, REMOVAL_TIMEOUT);
         terminal::with_spinner(&format!("waiting until the old {key} is deleted"), deleted)
             .await
             .map_err(failed)?;

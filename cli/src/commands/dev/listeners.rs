@@ -8,7 +8,8 @@ use std::{
     path::Path,
 };
 
-use crate::{dev, failure::Failure, provision::Cluster, terminal};
+use bossctl_bootstrap::{dev, provision::Cluster};
+use bossctl_runtime::{Failure, terminal};
 
 /// Browsers and curl resolve every name below `localhost` to this machine.
 const SANDBOX_DOMAIN: &str = "boss.localhost";

@@ -12,16 +12,10 @@ use boss_proto::{
     kind::Kind,
     v1::{self, object::Body},
 };
+use bossctl_bootstrap::dev::{self, Health, Local};
+use bossctl_runtime::{Failure, Session, output, terminal};
 use futures_util::future::join_all;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-
-use crate::{
-    dev::{self, Health, Local},
-    failure::Failure,
-    output,
-    session::Session,
-    terminal,
-};
 
 /// The interval between health checks. Each one opens a new connection, so it must not be too
 /// short.

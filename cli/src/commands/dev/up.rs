@@ -4,18 +4,16 @@
 use std::{collections::HashMap, convert::Infallible, fs, path::Path, time::Duration};
 
 use boss_base::clock::{Clock, SystemClock};
+use bossctl_args as args;
+use bossctl_bootstrap::{
+    context::Contexts,
+    dev::{self, Binaries, Local, shell_image},
+    provision::{ADMIN_TOKEN_LIFETIME, Cluster},
+};
+use bossctl_runtime::{Exit, Failure, Global, Session, chain, contexts_path, terminal};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{CONTEXT, example, listeners, open_or_create, ready, stopped_text};
-use crate::{
-    args::{self, Global},
-    context::Contexts,
-    dev::{self, Binaries, Local, shell_image},
-    failure::{Exit, Failure, chain},
-    provision::{ADMIN_TOKEN_LIFETIME, Cluster},
-    session::{self, Session},
-    terminal,
-};
 
 /// The delay before a dead process is restarted: long enough to observe that the others keep
 /// working.
@@ -148,7 +146,7 @@ fn merge_context(cluster: &Cluster, args: &args::Up, global: &Global) {
 }
 
 fn try_merge(cluster: &Cluster, global: &Global) -> Result<(), Failure> {
-    let path = session::contexts_path(global)?;
+    let path = contexts_path(global)?;
     let mut contexts = Contexts::load(&path)?.unwrap_or_default();
     let cluster_contexts = Contexts::load(&cluster.context_path())?.unwrap_or_default();
     let original = contexts.clone();

@@ -8,11 +8,10 @@ use std::{
 };
 
 use boss_proto::limits::EXEC_MESSAGE_BYTES_MAX;
+use bossctl_runtime::{Exit, Failure};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tokio::sync::mpsc::{self, Receiver, Sender};
-
-use crate::failure::{Exit, Failure};
 
 /// The number of chunks buffered for one node. The slowest node sets the pace.
 const BUFFERED_CHUNKS_MAX: usize = 16;

@@ -4,12 +4,7 @@ use std::collections::BTreeMap;
 
 use boss_client::{CollectionOptions, Error};
 use boss_proto::{quantity::Bytes, v1};
-
-use crate::{
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 
 /// What the NODE column shows for a built image, which every node can run.
 pub(super) const ANY_NODE: &str = "<built>";

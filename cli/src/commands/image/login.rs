@@ -4,11 +4,10 @@
 use std::{collections::BTreeMap, env, fs, io, path::PathBuf, process::Stdio};
 
 use boss_proto::image::{Credentials, Reference};
+use bossctl_runtime::terminal;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::{io::AsyncWriteExt, process::Command};
-
-use crate::terminal;
 
 /// The server name under which credential helpers store the Docker Hub login.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";

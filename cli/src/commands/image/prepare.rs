@@ -4,16 +4,11 @@ use std::{collections::HashSet, fs, io::Read, path::Path};
 
 use boss_client::Error;
 use boss_proto::{image::Reference, quantity::Bytes, snapshots, v1};
+use bossctl_args::PrepareImages;
+use bossctl_runtime::{Exit, Failure, Session, output::clean, terminal};
 use futures_util::{StreamExt, stream};
 
 use super::{registry_credentials, size};
-use crate::{
-    args::PrepareImages,
-    failure::{Exit, Failure},
-    output::clean,
-    session::Session,
-    terminal,
-};
 
 const ACTION: &str = "cannot prepare the images";
 /// The requests in flight for each node, so that downloads overlap with indexing.

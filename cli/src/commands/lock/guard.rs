@@ -10,15 +10,12 @@ use boss_base::{
         reads_from_pipe,
     },
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::{
     process::{Child, Command},
     signal::unix::{Signal as Signals, SignalKind, signal},
-};
-
-use crate::{
-    args,
-    failure::{Exit, Failure},
 };
 
 /// The offset that a shell adds to a signal number to form an exit code.

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use boss_proto::v1::LogRecord;
-
-use crate::output;
+use bossctl_runtime::output;
 
 /// A line that never ends is still printed, in pieces of this size.
 const LINE_BYTES_MAX: usize = 64 * 1_024;

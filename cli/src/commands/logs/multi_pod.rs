@@ -16,6 +16,8 @@ use boss_proto::{
     key::Key,
     v1::{self, LogRecord, LogsRequest},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, terminal};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::sync::mpsc::{self, Sender};
 use tonic::Streaming;
@@ -23,12 +25,6 @@ use tonic::Streaming;
 use super::{
     is_interruption,
     lines::{Line, Lines, Time, time_of},
-};
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
 };
 
 /// The number of logs that the servers let one user read at once.

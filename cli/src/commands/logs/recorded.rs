@@ -6,16 +6,11 @@ use boss_proto::{
     history::{DELETED, FORBIDDEN},
     v1::{self, SandboxRecord},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output::clean, target, terminal};
 
 use super::{Printer, multi_pod::PODS_MAX, since};
-use crate::{
-    args,
-    commands::{history, target},
-    failure::{Exit, Failure},
-    output::clean,
-    session::Session,
-    terminal,
-};
+use crate::commands::history;
 
 const ACTION: &str = "cannot read the recorded log";
 

@@ -12,10 +12,10 @@ use boss_client::{
     sandbox::{self, ClaimOptions, Error, ForkOptions},
 };
 use boss_proto::v1;
+use bossctl_args::Mcp;
+use bossctl_runtime::{Session, holder_identity};
 use futures_util::{FutureExt, future::join_all};
 use tokio::sync::Mutex;
-
-use crate::{args::mcp::Mcp, commands::holder_identity, session::Session};
 
 /// The label of the pods that a model can access. Forks inherit it.
 const LABEL: &str = "mcp.boss.dev/sandbox";

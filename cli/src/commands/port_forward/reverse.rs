@@ -8,15 +8,11 @@ use boss_client::{
     sandbox::Error,
 };
 use boss_proto::{kind::Kind, snapshots::FORKED_FROM};
+use bossctl_args::PortForward;
+use bossctl_runtime::{Exit, Failure, Global, Session, terminal};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
 use super::{parse_ports, target};
-use crate::{
-    args::{Global, cp::PortForward},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
 
 const ACTION: &str = "cannot forward ports to this machine";
 /// The label that ties a sandbox to the `bossctl serve` that has created it.
@@ -130,7 +126,7 @@ impl Listeners {
 }
 
 fn warn(problem: &str) {
-    terminal::note(&format!("Warning: {}", crate::output::clean(problem)));
+    terminal::note(&format!("Warning: {}", bossctl_runtime::output::clean(problem)));
 }
 
 fn failed(error: Error) -> Failure {

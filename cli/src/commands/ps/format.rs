@@ -4,10 +4,10 @@ use boss_proto::{
     containers::{default_container, default_status},
     v1,
 };
+use bossctl_runtime::output::{self, GoTemplate};
 use serde_json::{Value, json};
 
 use super::{State, metadata, row};
-use crate::output::{self, GoTemplate};
 
 /// The field for each cell of a row.
 const COLUMNS: [&str; 7] = ["Names", "Image", "Command", "RunningFor", "Status", "Node", "Ports"];

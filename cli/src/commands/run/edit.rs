@@ -3,11 +3,9 @@
 use std::io::Write;
 
 use boss_proto::{manifest, object::Resource, v1};
+use bossctl_runtime::{Exit, Failure, manifests};
 
-use crate::{
-    commands::{edit::open_editor, manifests},
-    failure::{Exit, Failure},
-};
+use crate::commands::edit::open_editor;
 
 /// Returns the pod as edited. An invalid file is kept so that the edits are not lost.
 pub(super) fn edit(pod: v1::Pod) -> Result<v1::Pod, Failure> {

@@ -6,8 +6,7 @@ use std::time::Duration;
 use boss_base::tasks::Tasks;
 use boss_client::{HeldLease, LeaseOptions, sandbox::QueueLease};
 use boss_proto::v1;
-
-use crate::{commands::holder_identity, failure::Failure, session::Session, terminal};
+use bossctl_runtime::{Failure, Session, holder_identity, terminal};
 
 /// How long to wait for the lease to be released. If that fails, the lease expires by itself.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,9 +10,10 @@ use boss_proto::{
     object::Resource,
     v1::{LocalObjectReference, Object, ObjectMeta, Pod, Secret},
 };
+use bossctl_runtime::{Failure, Session, terminal};
 use serde_json::json;
 
-use crate::{commands::image, failure::Failure, session::Session, terminal};
+use crate::commands::image;
 
 /// The type of an image pull secret, and the key of its data.
 const TYPE: &str = "kubernetes.io/dockerconfigjson";

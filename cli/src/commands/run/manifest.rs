@@ -13,9 +13,11 @@ use boss_proto::{
         Volume, VolumeMount,
     },
 };
+use bossctl_args as args;
+use bossctl_runtime::Failure;
 
 use super::{ports, settings};
-use crate::{args, commands::variables, failure::Failure};
+use crate::commands::variables;
 
 /// Seconds between the stop signal and SIGKILL, as in `docker stop`.
 const GRACE_SECONDS: u32 = 10;

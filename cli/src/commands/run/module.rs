@@ -5,13 +5,14 @@ use std::{io, path::Path};
 
 use boss_client::Error;
 use boss_proto::{intent::SandboxClass, v1};
+use bossctl_args as args;
+use bossctl_runtime::{Failure, Session, output::node_is_ready, terminal};
 use bytes::Bytes;
 use futures_util::{future::try_join_all, stream};
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use super::manifest::bad_option;
-use crate::{args, failure::Failure, output::node_is_ready, session::Session, terminal};
 
 /// The largest module that nodes compile.
 const MODULE_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -8,17 +8,14 @@ use boss_client::{
     sandbox::{Error, Progress},
 };
 use boss_proto::{containers, intent::PodPhase, v1};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, NOT_RUN, note_interruption, output, terminal};
 
 use super::ports;
-use crate::{
-    args,
-    commands::{
-        attach::{self, Attachment, Outcome},
-        lifetime,
-        signals::{self, Signals},
-    },
-    failure::{Exit, Failure, NOT_RUN},
-    output, session, terminal,
+use crate::commands::{
+    attach::{self, Attachment, Outcome},
+    lifetime,
+    signals::{self, Signals},
 };
 
 /// How long to wait for a deleted pod to disappear.
@@ -39,7 +36,7 @@ impl<'a> NewPod<'a> {
         let is_quiet = args.quiet;
         let sandbox = sandbox.on_progress(move |progress| match progress {
             Progress::Waiting(reason) if !is_quiet => terminal::note(&output::clean(reason)),
-            Progress::Waiting(_) | Progress::Interrupted(_) => session::note_interruption(progress),
+            Progress::Waiting(_) | Progress::Interrupted(_) => note_interruption(progress),
         });
         Self { args, sandbox }
     }

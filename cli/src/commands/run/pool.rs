@@ -5,16 +5,11 @@ use boss_client::{
     sandbox::{ClaimOptions, Claimed, Error},
 };
 use boss_proto::v1::{OwnerReference, PodSpec};
+use bossctl_args::{self as args, Cli, Command};
+use bossctl_runtime::{Exit, Failure, Session, output, terminal};
 
 use super::manifest::{self, RunContext};
-use crate::{
-    args::{self, Cli, Command},
-    commands::{exec, signals, variables},
-    failure::{Exit, Failure},
-    output,
-    session::Session,
-    terminal,
-};
+use crate::commands::{exec, signals, variables};
 
 pub(super) async fn run(
     pool: &str,

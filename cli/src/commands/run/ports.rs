@@ -1,9 +1,10 @@
 //! `run --publish`: parses port mappings and chooses the node ports that are omitted. Pure.
 
 use boss_proto::v1::{ContainerPort, Pod};
+use bossctl_args as args;
+use bossctl_runtime::Failure;
 
 use super::manifest::bad_option;
-use crate::{args, failure::Failure};
 
 /// Chosen ports start here: above the node ports of Services, and above the ephemeral ports of Linux, which any outgoing
 /// connection of the node can take.

@@ -5,9 +5,10 @@ use boss_proto::v1::{
     Container, EmptyDirVolume, HostAlias, PodSpec, Rlimit, SeccompProfile, SecurityContext, Volume,
     VolumeMount,
 };
+use bossctl_args::ContainerSettings;
+use bossctl_runtime::Failure;
 
 use super::manifest::{bad_option, bytes};
-use crate::{args::ContainerSettings, failure::Failure};
 
 /// Applies the settings to a single-container pod.
 pub(super) fn apply(settings: &ContainerSettings, spec: &mut PodSpec) -> Result<(), Failure> {

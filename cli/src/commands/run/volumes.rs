@@ -11,8 +11,7 @@ use boss_proto::{
         VolumeResources,
     },
 };
-
-use crate::{commands::target, failure::Failure, session::Session, terminal};
+use bossctl_runtime::{Failure, Session, target, terminal};
 
 /// The size of a new claim. A claim must request one, and the command line has no option for it.
 const SIZE: &str = "1Gi";

@@ -10,14 +10,8 @@ use boss_proto::{
     storage_snapshots::{self, API_GROUP, Location, Phase},
     v1::{self, PersistentVolumeClaim, PersistentVolumeClaimSpec, StorageSnapshot},
 };
-
-use crate::{
-    args,
-    failure::{Exit, Failure},
-    output::clean,
-    session::Session,
-    terminal,
-};
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, Session, output::clean, terminal};
 
 /// How often a snapshot or claim is read while a command waits for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

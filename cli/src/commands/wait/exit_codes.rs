@@ -2,14 +2,10 @@
 
 use boss_client::sandbox::Error;
 use boss_proto::{key::Key, kind::Kind, v1};
+use bossctl_runtime::{Exit, Failure, Session, target, terminal};
 use futures_util::{StreamExt, stream::FuturesOrdered};
 
-use crate::{
-    commands::{lifetime, observe, target},
-    failure::{Exit, Failure},
-    session::Session,
-    terminal,
-};
+use crate::commands::lifetime;
 
 pub(super) async fn run(pods: &[String], session: &Session) -> Result<Exit, Failure> {
     // Wait concurrently: a pod of `run --rm` is deleted soon after it exits.
@@ -33,7 +29,7 @@ async fn wait(pod: &str, session: &Session) -> Result<u8, Failure> {
     let other_kinds_hint = "for other objects, specify a condition: --for=condition=NAME";
     let name = target::pod(pod).map_err(|failure| failure.with_hint(other_kinds_hint))?;
     let key = target::key(session, Kind::Pod, &name);
-    let fetched = observe::fetch_pod(&key, session).await;
+    let fetched = target::fetch_pod(&key, session).await;
     let initial_state = fetched.map_err(|failure| match Kind::from_user(pod) {
         Some(_) => {
             failure.with_hint(format!("specify the pod without its kind; {other_kinds_hint}"))

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     proc,
     rest::Api,
 };
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

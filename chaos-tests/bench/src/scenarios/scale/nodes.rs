@@ -5,6 +5,7 @@ use std::{collections::HashSet, net::Ipv4Addr, path::PathBuf, time::Duration};
 use boss_base::metric_definitions::server::WATCHES_OPEN;
 use boss_chaos_tests::{cluster::Cluster, manifests::name_of, process::Process};
 use boss_client::{Query, watch::Item};
+use boss_kubernetes::columns::node::node_is_ready;
 use boss_proto::{kind::Kind, limits::CONNECTIONS_PER_SOURCE_MAX, object::Resource, v1::Node};
 use tokio::time::{Instant, timeout};
 
@@ -102,7 +103,7 @@ impl Run<'_> {
             for node in objects.into_iter().filter_map(|object| Node::try_from_object(object).ok())
             {
                 let name = name_of(node.metadata.as_ref());
-                if !bossctl::output::node_is_ready(&node) {
+                if !node_is_ready(&node) {
                     ready.remove(name);
                 } else if ready.insert(name.to_owned()) {
                     last_progress = Instant::now();

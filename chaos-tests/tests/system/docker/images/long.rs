@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     requirements, vms,
 };
 use boss_proto::v1;
-use bossctl::dev::shell_image;
+use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 
 use super::Tenant;

@@ -104,7 +104,8 @@ fn replace_disk(cluster: &mut Cluster) {
     cluster.kill_node(0);
     let state = cluster.node_state_dir(0);
     fs::rename(&state, state.with_extension("lost")).expect("the state directory exists");
-    bossctl::dev::shell_image::preload(cluster.layout()).expect("this machine has a shell");
+    bossctl_bootstrap::dev::shell_image::preload(cluster.layout())
+        .expect("this machine has a shell");
     cluster.start_node(0);
 }
 

@@ -10,20 +10,18 @@ use std::{
 };
 
 use boss_client::Client;
+use bossctl_args::Service;
+use bossctl_bootstrap::{
+    context::Contexts,
+    provision::{self, ADMIN, ADMIN_GROUP, Cluster},
+};
+use bossctl_runtime::{Exit, Failure, Global, Session, contexts_path, terminal};
 use rustix::{
     process::{Gid, Uid},
     thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid},
 };
 
-use crate::{
-    args::{Global, Service},
-    context::Contexts,
-    failure::{Exit, Failure},
-    machine::{self, Machine, io_failure},
-    provision::{self, ADMIN, ADMIN_GROUP, Cluster},
-    session::{self, Session},
-    terminal,
-};
+use crate::machine::{self, Machine, io_failure};
 
 /// The lifetime of the administrator's token. Every `cluster up` issues a new one.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -55,7 +53,7 @@ pub(super) fn install(
     global: &Global,
 ) -> Result<Client, Failure> {
     let admin = AdminContext::issue(cluster, machine)?;
-    let caller_path = session::contexts_path(global);
+    let caller_path = contexts_path(global);
     let invoker = SudoUser::find().filter(|_| global.config.is_none());
     // Some sudo configurations preserve HOME. Do not create root-owned files in the invoking user's
     // home directory.

@@ -2,14 +2,11 @@
 //! valid certificates.
 
 use boss_base::tls::{Files, renewal};
+use bossctl_args::Service;
+use bossctl_bootstrap::provision::{self, Cluster};
+use bossctl_runtime::{Failure, terminal};
 
-use crate::{
-    args::Service,
-    failure::Failure,
-    machine::{Machine, io_failure, services::Services},
-    provision::{self, Cluster},
-    terminal,
-};
+use crate::machine::{Machine, io_failure, services::Services};
 
 /// Stops a service whose certificate has expired, and issues a new one. Only the machine that
 /// created the cluster can issue certificates.

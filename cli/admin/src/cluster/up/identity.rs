@@ -6,14 +6,12 @@ use std::{
 };
 
 use boss_proto::labels;
+use bossctl_args::{ClusterUp, Service};
+use bossctl_bootstrap::provision::{self, Server};
+use bossctl_runtime::{Exit, Failure};
 
 use super::ACTION;
-use crate::{
-    args::{ClusterUp, Service},
-    failure::{Exit, Failure},
-    machine::{Machine, setup::PROXY_PORT_OFFSET},
-    provision::{self, Server},
-};
+use crate::machine::{Machine, setup::PROXY_PORT_OFFSET};
 
 const API_PORT: u16 = 7400;
 /// Reserved for documentation (RFC 5737), so only the default route leads there.

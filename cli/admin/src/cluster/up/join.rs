@@ -5,14 +5,16 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use boss_base::pki::CertificateAuthority;
 use boss_proto::v1::JoinTokenContents;
+use bossctl_args::{ClusterUp, Service};
+use bossctl_bootstrap::provision;
+use bossctl_runtime::{Exit, Failure, Global, chain, output, terminal};
 
 use super::identity;
 use crate::{
-    args::{ClusterUp, Global, Service},
-    commands::{cluster, joining::ACTION, node},
-    failure::{Exit, Failure, chain},
+    cluster,
+    joining::ACTION,
     machine::{Machine, services, setup},
-    output, provision, terminal,
+    node,
 };
 
 pub(super) async fn run(

@@ -4,15 +4,12 @@ use std::time::Duration;
 
 use boss_client::Client;
 use boss_proto::v1;
+use bossctl_args::Service;
+use bossctl_bootstrap::dev::{self, Health};
+use bossctl_runtime::{Exit, Failure, output, terminal};
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    args::Service,
-    dev::{self, Health},
-    failure::{Exit, Failure},
-    machine::{Machine, services::Services, setup},
-    output, terminal,
-};
+use crate::machine::{Machine, services::Services, setup};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

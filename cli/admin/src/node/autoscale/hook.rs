@@ -8,17 +8,13 @@ use std::{
     path::{self, Path},
 };
 
+use bossctl_args::AutoscaleNodes;
+use bossctl_runtime::{Exit, Failure, terminal};
 use rustix::{
     fs::Access,
     process::{Pid, Signal, kill_process_group},
 };
 use tokio::process::Command;
-
-use crate::{
-    args::AutoscaleNodes,
-    failure::{Exit, Failure},
-    terminal,
-};
 
 /// How much of the end of a failed hook's output is shown.
 const OUTPUT_BYTES_MAX: usize = 4096;
@@ -72,8 +68,9 @@ async fn execute(args: &AutoscaleNodes, verb: &str, node: &str, token: &str) -> 
     // The output may contain cloud credentials, so it stays out of the group's status.
     let text = tail(&output)?;
     let text = if token.is_empty() { text } else { text.replace(token, "[token]") };
-    text.lines()
-        .for_each(|line| terminal::note(&format!("{node}: {}", crate::output::clean(line))));
+    text.lines().for_each(|line| {
+        terminal::note(&format!("{node}: {}", bossctl_runtime::output::clean(line)))
+    });
     Err(io::Error::other(problem))
 }
 

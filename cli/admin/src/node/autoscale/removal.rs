@@ -15,16 +15,13 @@ use boss_proto::{
     },
     v1::{CertificateSigningRequest, Node, NodeGroupStatus, RevokeRequest, revoke_request::Target},
 };
+use bossctl_args as args;
+use bossctl_runtime::{Exit, Failure, terminal};
 
 use super::{Autoscaler, hook, now_ms, report};
 use crate::{
-    args,
-    commands::{
-        cordon::{self, Scheduling},
-        drain,
-    },
-    failure::{Exit, Failure},
-    terminal,
+    cordon::{self, Scheduling},
+    drain,
 };
 
 /// A drain is repeated, because it fails if a pod starts or ends meanwhile.

@@ -1,9 +1,9 @@
 //! Tests of the pod that is built from a command line. They need no cluster.
 
+use bossctl_args::{Cli, Command};
 use clap::Parser;
 
 use super::*;
-use crate::args::{Cli, Command};
 
 fn parse(line: &str) -> args::Run {
     let cli =
