@@ -1,33 +1,10 @@
 //! The node agent: starts and connects the providers, the engine, registration and the session, and
 //! shuts them down.
 
-pub mod activity;
-mod builds;
-mod config_error;
-mod credentials;
-pub mod engine;
-mod freezes;
-pub mod identity;
-pub mod intent;
-pub mod memory;
-mod metrics;
+pub(crate) mod identity;
 pub(crate) mod network;
-mod objects;
-mod pod_state;
-mod pod_storage;
-mod probes;
-pub mod providers;
-pub mod registration;
-mod reverse_ports;
-pub mod sandbox;
-pub mod sandbox_index;
-pub mod session;
+pub(crate) mod registration;
 mod shutdown;
-pub mod snapshots;
-pub mod status;
-pub mod storage_snapshots;
-pub mod streams;
-pub mod volumes;
 
 use std::{
     os::unix::net::UnixStream,
@@ -43,7 +20,38 @@ use boss_base::{
     tasks::{Failure, OnExit, Tasks},
 };
 use boss_client::{Client, Query, Source, Watch, watch::Item};
-use boss_proto::{ids::ClusterId, kind::Kind, quantity::Amounts};
+use boss_node_engine::{
+    DiskPressure, Engine, EngineDeps, OrphanRetention, PodResources, Providers,
+    status::{self, Reporter},
+};
+use boss_node_host::{
+    disk::Ledger,
+    machine,
+    pressure::{self, Pressures},
+    state_dir::StateDir,
+    volumes::{VOLUMES_DIR, Volumes},
+};
+use boss_node_images::Images;
+use boss_node_network::Networks;
+use boss_node_runtime::{
+    self as runtime, Runtime,
+    monitored::{self, EndedLogs, Monitored, owner},
+    registry,
+};
+use boss_node_services::{
+    Builds, MemoryManager, PodStorage, Records, SandboxIndex, Sessions,
+    accounting::{self, Accounting},
+    events::Events,
+    metrics,
+    service_accounts::{self, Accounts, TokenRoot},
+    snapshots::Fetcher,
+    volumes::{self, ClaimSizeMonitor, PodVolumes},
+};
+use boss_proto::{
+    ids::{ClusterId, Uid},
+    kind::Kind,
+    quantity::Amounts,
+};
 use boss_sandbox::{cgroup::Layout, files::LogLimits, launcher::Launcher, proc_stat};
 use futures_util::{
     FutureExt,
@@ -51,36 +59,10 @@ use futures_util::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{
-    accounting::{self, Accounting},
-    artifacts::{self, Images},
-    config::Config,
-    disk::Ledger,
-    host,
-    network::Networks,
-    pressure::{self, Pressures},
-    records::Records,
-    runtime::{
-        self, Runtime,
-        monitored::{self, EndedLogs, Monitored, owner},
-        registry,
-    },
-    state_dir::StateDir,
-    volumes::Volumes,
-};
-use engine::disk_pressure::DiskPressure;
-use engine::{Engine, EngineDeps, resources::PodResources};
+use crate::config::Config;
 use identity::renewal::Renewal;
-use identity::service_accounts::{Accounts, TokenRoot};
-use providers::Providers;
 use registration::claim::AgentIdentity;
 use registration::{Registration, Replaced};
-use sandbox_index::SandboxIndex;
-use session::Sessions;
-use status::events::Events;
-use status::reporter::Reporter;
-use volumes::PodVolumes;
-use volumes::sizes::ClaimSizeMonitor;
 
 /// The file in the state directory that records the newest observed incarnation of the cluster.
 const INCARNATION_FILE: &str = "incarnation";
@@ -88,8 +70,6 @@ const INCARNATION_FILE: &str = "incarnation";
 const RESTORE_FILE: &str = "restore.json";
 /// The image store, in the state directory.
 const IMAGES_DIR: &str = "images";
-/// The data of pod volumes, in the state directory.
-const VOLUMES_DIR: &str = "volumes";
 /// The service account tokens of pods, in the state directory.
 const ACCOUNTS_DIR: &str = "accounts";
 /// The prefix of the token directory for pods that run as another user, who cannot enter the state
@@ -131,7 +111,7 @@ pub enum Error {
     Sandboxes(std::io::Error),
     /// The image store cannot be opened.
     #[error("cannot open the image store: {0}")]
-    Images(artifacts::Error),
+    Images(boss_node_images::Error),
     /// The pod networks that a previous agent left cannot be used.
     #[error("cannot set up pod networking: {0}")]
     Networks(std::io::Error),
@@ -212,7 +192,7 @@ async fn run_agent(start: Startup) -> Result<(), Error> {
     status::image_events::start(&images, &events, &tasks);
     let (token_location, alternate_root) = token_locations(&start);
     let accounts_root = token_location.root.clone();
-    let accounts = Accounts::start(identity::service_accounts::Settings {
+    let accounts = Accounts::start(service_accounts::Settings {
         client: client.clone(),
         cluster_id: start.cluster_id.clone(),
         location: token_location,
@@ -224,11 +204,24 @@ async fn run_agent(start: Startup) -> Result<(), Error> {
     let host_ip = address.borrow().as_ref().map(ToString::to_string).unwrap_or_default();
     let volumes =
         Volumes::new(start.config.state_dir.join(VOLUMES_DIR), start.state.id(), ledger.clone());
-    let capacity = host::capacity(&start.config.state_dir, &cgroup_limits);
+    let capacity = machine::capacity(&start.config.state_dir, &cgroup_limits);
     let allocatable =
-        Amounts::try_from(&host::allocatable(&capacity, &settings.cgroups)).unwrap_or_default();
+        Amounts::try_from(&machine::allocatable(&capacity, &settings.cgroups)).unwrap_or_default();
     let capacity = Amounts::try_from(&capacity).unwrap_or_default();
-    metrics::start(&start, &index, &networks, capacity, &tasks).await.map_err(Error::Metrics)?;
+    let linked = networks.clone();
+    let link_names = Arc::new(move |pod: &Uid| linked.link(pod));
+    let endpoint = start.config.metrics.as_ref();
+    metrics::start(
+        endpoint,
+        &start.config.name,
+        &index,
+        link_names,
+        capacity,
+        &start.clock,
+        &tasks,
+    )
+    .await
+    .map_err(Error::Metrics)?;
     let pod_volumes = PodVolumes::start(volumes::Settings {
         client: client.clone(),
         accounts: accounts.clone(),
@@ -252,14 +245,14 @@ async fn run_agent(start: Startup) -> Result<(), Error> {
     };
     sizes.watch();
     let is_state_intact = Arc::default();
-    let fetcher = snapshots::Fetcher::new(client.clone(), images.clone());
-    images.join_cluster(artifacts::ClusterDeps {
+    let fetcher = Fetcher::new(client.clone(), images.clone());
+    images.join_cluster(boss_node_images::ClusterDeps {
         client: client.clone(),
         volumes: volumes.clone(),
         address: address.clone(),
         originals: Box::new(fetcher.clone()),
     });
-    let builds = builds::Builds {
+    let builds = Builds {
         images: images.clone(),
         fetcher: fetcher.clone(),
         index: index.clone(),
@@ -280,7 +273,7 @@ async fn run_agent(start: Startup) -> Result<(), Error> {
         volumes: pod_volumes,
         format: start.state.format(),
         is_state_intact: Arc::clone(&is_state_intact),
-        orphan_retention: engine::OrphanRetention::open(
+        orphan_retention: OrphanRetention::open(
             start.config.state_dir.join(RESTORE_FILE),
             start.config.trash_retention,
         ),
@@ -292,23 +285,18 @@ async fn run_agent(start: Startup) -> Result<(), Error> {
     // The caches come first: their files count for them, and not for the pods that link to them.
     images.start_gc(Some(client.clone()));
     builds.start_gc();
-    ledger.add_store(runtime::converted::ConvertedImages(start.config.state_dir.clone()));
+    ledger.add_store(runtime::ConvertedImages(start.config.state_dir.clone()));
     ledger.add_store(engine.claims().clone());
     ledger.add_store(engine.claims().snapshots.clone());
-    ledger.add_store(pod_storage::PodStorage {
+    ledger.add_store(PodStorage {
         index: index.clone(),
         volumes: volumes.clone(),
         sandboxes: start.sandboxes.clone(),
         clock: Arc::clone(&start.clock),
     });
     fetcher.start_reviews(&tasks);
-    memory::MemoryManager::start(
-        index.clone(),
-        settings.cgroups.clone(),
-        Arc::clone(&start.clock),
-        &tasks,
-    )
-    .map_err(Error::MemoryManager)?;
+    MemoryManager::start(index.clone(), settings.cgroups.clone(), Arc::clone(&start.clock), &tasks)
+        .map_err(Error::MemoryManager)?;
     DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);
@@ -361,7 +349,7 @@ async fn run_agent(start: Startup) -> Result<(), Error> {
     if is_host_shutdown {
         tracing::info!("the machine is shutting down: terminating pods");
         // Heartbeats no longer matter, and systemd's timeout leaves no time to take turns.
-        crate::runtime::monitored::stop_limit::STOP_LIMIT.remove();
+        monitored::STOP_LIMIT.remove();
         engine.terminate_all(shutdown::GRACE_PERIOD_MAX).await;
     }
     let stops_sandboxes = is_host_shutdown
@@ -422,9 +410,9 @@ fn sandbox_settings(start: &Startup) -> Result<monitored::Settings, Error> {
         start.launcher.try_clone().and_then(Launcher::attach).map_err(Error::Launcher)?;
     let cgroups = Layout::probe(&format!("boss-{}-{}", start.cluster_id, start.config.name))
         .with_disk_of(&start.sandboxes);
-    let capacity = host::capacity(&start.config.state_dir, &cgroups.capacity());
+    let capacity = machine::capacity(&start.config.state_dir, &cgroups.capacity());
     let memory = Amounts::try_from(&capacity).unwrap_or_default().memory.0;
-    let allocatable = host::allocatable_memory(memory, start.config.reserved_memory);
+    let allocatable = machine::allocatable_memory(memory, start.config.reserved_memory);
     let cgroups = cgroups.with_memory_max(allocatable.ok_or(Error::Reservation(memory >> 20))?);
     let controllers: Vec<&str> =
         cgroups.controllers().iter().map(|controller| controller.as_str()).collect();
@@ -453,7 +441,16 @@ fn open_runtimes(
     settings: &monitored::Settings,
 ) -> Result<Vec<Arc<dyn Runtime>>, Error> {
     let mut runtimes: Vec<Arc<dyn Runtime>> = Vec::new();
-    for provider in registry::providers(&registry::Options::from_config(config, client, images)) {
+    let options = registry::Options {
+        program: "/proc/self/exe".into(),
+        state_dir: config.state_dir.clone(),
+        process: config.process,
+        providers: config.providers.clone(),
+        client: Some(client.clone()),
+        images: Some(images.clone()),
+        devices: Arc::new(runtime::Devices::load(&config.devices)),
+    };
+    for provider in registry::providers(&options) {
         runtimes.push(Arc::new(Monitored::open(provider, settings.clone()).map_err(Error::Adopt)?));
     }
     Ok(runtimes)
@@ -462,7 +459,7 @@ fn open_runtimes(
 /// Opens the image store on a blocking thread, because opening removes a previous agent's
 /// incomplete work.
 async fn open_images(start: &Startup, ledger: &Ledger, tasks: &Tasks) -> Result<Images, Error> {
-    let settings = artifacts::Settings {
+    let settings = boss_node_images::Settings {
         dir: start.config.state_dir.join(IMAGES_DIR),
         options: start.config.images.clone(),
         tasks: tasks.clone(),
@@ -475,7 +472,7 @@ async fn open_images(start: &Startup, ledger: &Ledger, tasks: &Tasks) -> Result<
 
 /// Opens the pod networks on a blocking thread, because opening removes what no pod uses.
 async fn open_networks(start: &Startup, tasks: &Tasks) -> Result<Networks, Error> {
-    let settings = crate::network::Settings {
+    let settings = boss_node_network::Settings {
         id: start.state.id().to_owned(),
         node: start.config.name.to_string(),
         run_dir: PathBuf::from("/run"),
@@ -558,7 +555,7 @@ fn start_registration_and_session(
     let accounting =
         Some(Accounting::start(&start.config.state_dir, &start.sandboxes, &start.clock, tasks));
     let connected = network::services::follow_session(&registration.networks, tasks);
-    let network = Some(streams::network::NodeNetwork {
+    let network = Arc::new(network::NodeNetwork {
         credentials: engine.credentials.clone(),
         networks: registration.networks.clone(),
         address: registration.address.clone(),
@@ -577,7 +574,7 @@ fn start_registration_and_session(
             images,
             claims,
             accounting,
-            network,
+            network: Some(network),
             connected,
             clock,
             tasks: session_tasks,

@@ -1,17 +1,9 @@
 //! Loads and validates the agent's configuration from the file, flags and environment.
 
-mod devices;
-mod external;
 mod images;
 pub mod keys;
-mod metrics;
 mod network;
-mod providers;
-mod remote;
-mod start_limits;
-mod vm;
 mod volumes;
-mod wasm;
 
 use std::{
     collections::BTreeMap,
@@ -24,19 +16,13 @@ use boss_base::{
     tls,
 };
 use boss_client::Endpoint;
+use boss_node_runtime::config::{
+    Devices, Process, Providers, read_devices, read_process, read_providers,
+};
+use boss_node_services::metrics::{self, Metrics};
 use boss_proto::{ids::NodeName, labels};
-use boss_sandbox::User;
 use clap::Parser;
 
-use crate::artifacts;
-
-pub use self::devices::Devices;
-pub use self::external::{Docker, OciRuntime};
-pub use self::metrics::Metrics;
-pub use self::providers::Providers;
-pub use self::remote::Remote;
-pub use self::vm::Vm;
-pub use self::wasm::Wasm;
 pub use boss_base::config::Problem;
 
 /// The Boss node agent: runs the pods that are bound to this machine.
@@ -89,9 +75,9 @@ pub struct Config {
     /// The optional providers.
     pub providers: Providers,
     /// The settings of the image store.
-    pub images: artifacts::Options,
+    pub images: boss_node_images::Options,
     /// The settings of pod networks.
-    pub network: crate::network::Options,
+    pub network: boss_node_network::Options,
     /// The Prometheus endpoint, if it is enabled.
     pub metrics: Option<Metrics>,
     /// How long the files of deleted claims stay in the trash.
@@ -106,27 +92,6 @@ pub struct Config {
     pub log_format: boss_base::telemetry::Format,
     /// The export of traces, if it is enabled.
     pub tracing: Option<boss_trace::Config>,
-}
-
-/// The settings of the process provider.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Process {
-    /// The maximum number of concurrent sandboxes; 0 means no limit.
-    pub concurrency_max: u32,
-    /// The maximum number of tasks (processes and threads) in one sandbox; 0 means no limit.
-    pub tasks_max: u64,
-    /// The maximum total size of the logs of exited sandboxes; 0 means no limit.
-    pub ended_logs_bytes_max: u64,
-    /// The user that sandboxes run as. With `None` they run as the agent's user, and can read its
-    /// key.
-    pub user: Option<User>,
-}
-
-impl Default for Process {
-    fn default() -> Self {
-        // Stops a fork bomb from taking down the machine; no legitimate pod needs as many tasks.
-        Self { concurrency_max: 0, tasks_max: 8_192, ended_logs_bytes_max: 1 << 30, user: None }
-    }
 }
 
 impl Config {
@@ -168,11 +133,11 @@ fn read(
     tls.iter().for_each(|tls| check_private("tls.key", &tls.key, problems));
     let mut section = root.section("providers", problems);
     let process = read_process(&mut section, problems);
-    let providers = providers::read(section, args.detect_providers, base_dir, problems);
-    let devices = devices::read(&mut root, base_dir, problems);
+    let providers = read_providers(section, args.detect_providers, base_dir, problems);
+    let devices = read_devices(&mut root, base_dir, problems);
     let images = images::read(&mut root, base_dir, problems);
     let network = network::read(&mut root, problems);
-    let metrics = metrics::read(&mut root, base_dir, problems);
+    let metrics = metrics::read_config(&mut root, base_dir, problems);
     let trash_retention = volumes::read(&mut root, problems);
     let log_format = read_log_format(&mut root, args.log_format.as_deref(), problems);
     let tracing = boss_trace::Config::for_agent(&mut root, base_dir, problems);
@@ -246,29 +211,6 @@ fn read_state_dir(
     }
 }
 
-fn read_process(providers: &mut Section, problems: &mut Problems) -> Option<Process> {
-    let default = Process::default();
-    let mut section = providers.section("process", problems);
-    let concurrency_max =
-        section.number("concurrency_max", problems).unwrap_or(default.concurrency_max.into());
-    let tasks_max = section.number("tasks_max", problems).unwrap_or(default.tasks_max);
-    let ended_logs_mib =
-        section.number("ended_logs_mib", problems).unwrap_or(default.ended_logs_bytes_max >> 20);
-    let user = section.text("user", problems).and_then(|text| {
-        User::find(&text)
-            .inspect_err(|invalid| problems.add(section.path("user"), invalid.to_string()))
-            .ok()
-    });
-    section.finish(problems);
-    match u32::try_from(concurrency_max) {
-        Ok(concurrency_max) => {
-            let ended_logs_bytes_max = ended_logs_mib.saturating_mul(1 << 20);
-            Some(Process { concurrency_max, tasks_max, ended_logs_bytes_max, user })
-        }
-        Err(_) => problems.none("providers.process.concurrency_max", "is too large"),
-    }
-}
-
 fn check_labels(labels: &BTreeMap<String, String>, problems: &mut Problems) {
     for (key, value) in labels {
         if let Err(error) = labels::check_key(key) {
@@ -283,6 +225,8 @@ fn check_labels(labels: &BTreeMap<String, String>, problems: &mut Problems) {
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
+
+    use boss_sandbox::User;
 
     use super::*;
 

@@ -16,15 +16,13 @@ use boss_base::{
 };
 use boss_node::{
     agent::{self, Startup},
-    artifacts::build::download,
     config::{Args, Config},
-    identity,
-    network::{dns_server, proxy},
-    runtime::remote,
-    runtime::{external, vm},
-    simulate,
-    state_dir::StateDir,
+    identity, simulate,
 };
+use boss_node_host::state_dir::StateDir;
+use boss_node_images::build::download;
+use boss_node_network::{dns_server, proxy};
+use boss_node_runtime::{external, remote, vm};
 use boss_profiler::Allocator;
 use boss_sandbox::{copy, launcher, netns::socket_helper, user};
 use clap::Parser;
@@ -43,9 +41,9 @@ fn main() -> ExitCode {
     match args.next().as_deref().and_then(|first| first.to_str()) {
         Some("launcher") => return launcher::run(),
         Some(boss_guest::relay::COMMAND) => return boss_guest::relay::run(),
-        Some(external::shim::COMMAND) => return external::shim::run(args),
-        Some(vm::helper::COMMAND) => return vm::helper::run(args),
-        Some(download::COMMAND) => return download::run(args),
+        Some(external::shim::COMMAND) => return external::shim::run(&mut args),
+        Some(vm::helper::COMMAND) => return vm::helper::run(&mut args),
+        Some(download::COMMAND) => return download::run(&mut args),
         Some(copy::COMMAND) => return copy::run(args),
         Some(socket_helper::COMMAND) => return socket_helper::run(args),
         Some(dns_server::COMMAND) => {
@@ -56,8 +54,8 @@ fn main() -> ExitCode {
             });
         }
         Some(boss_imagefs::server::COMMAND) => return boss_imagefs::server::run(args),
-        Some(proxy::process::COMMAND) => return proxy::process::run(args),
-        Some(remote::shim::COMMAND) => return remote::shim::run(args),
+        Some(proxy::process::COMMAND) => return proxy::process::run(&mut args),
+        Some(remote::shim::COMMAND) => return remote::shim::run(&mut args),
         Some(simulate::COMMAND) => return run_simulation(),
         _ => {}
     }

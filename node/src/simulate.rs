@@ -25,6 +25,8 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::Client;
+use boss_node_host::machine;
+use boss_node_images::Images;
 use boss_proto::{
     quantity::Amounts,
     v1::{NodeInfo, ResourceList},
@@ -34,11 +36,7 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::Semaphore;
 
 use self::source::Source;
-use crate::{
-    agent,
-    artifacts::{self, Images},
-    host,
-};
+use crate::agent;
 
 /// The subcommand name.
 pub const COMMAND: &str = "simulate";
@@ -131,7 +129,7 @@ pub enum Error {
     Client(#[from] boss_client::Error),
     /// The image store cannot be opened.
     #[error("cannot open the image store: {0}")]
-    Images(artifacts::Error),
+    Images(boss_node_images::Error),
     /// No thread can be started.
     #[error("cannot start threads: {0}")]
     Threads(io::Error),
@@ -186,7 +184,7 @@ async fn run_nodes(args: Args) -> Result<(), Error> {
     let images = open_images(&args, &clock, &tasks).await?;
     let registration_permits = Semaphore::new(CONCURRENT_REGISTRATIONS_MAX);
     let write_permits = Semaphore::new(CONCURRENT_WRITERS_MAX);
-    let info = host::info();
+    let info = machine::info();
     let context = Arc::new(SimulationContext {
         images,
         clock,
@@ -248,12 +246,12 @@ fn node_capacity(args: &Args) -> Result<ResourceList, Error> {
 }
 
 async fn open_images(args: &Args, clock: &Arc<dyn Clock>, tasks: &Tasks) -> Result<Images, Error> {
-    let settings = artifacts::Settings {
+    let settings = boss_node_images::Settings {
         dir: args.dir.join(IMAGES),
-        options: artifacts::Options::default(),
+        options: boss_node_images::Options::default(),
         tasks: tasks.clone(),
         clock: clock.clone(),
-        ledger: crate::disk::Ledger::default(),
+        ledger: boss_node_host::disk::Ledger::default(),
     };
     let opened = boss_base::tasks::spawn_blocking(move || Images::open(settings)).await;
     opened.expect("the task that opens the image store panicked").map_err(Error::Images)

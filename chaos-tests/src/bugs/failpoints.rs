@@ -300,9 +300,18 @@ mod tests {
         let crates = examples().join("../..");
         let mut found = BTreeSet::new();
         // The storage failpoints are in `raft`, whose own tests cover them.
-        ["server/src", "node/src"]
-            .iter()
-            .for_each(|sources| collect_failpoints(&crates.join(sources), &mut found));
+        [
+            "server/src",
+            "node/src",
+            "node/engine",
+            "node/host",
+            "node/images",
+            "node/network",
+            "node/runtime",
+            "node/services",
+        ]
+        .iter()
+        .for_each(|sources| collect_failpoints(&crates.join(sources), &mut found));
         assert!(!found.is_empty());
         found.retain(|name| FAILPOINTS.iter().all(|point| point.name != name.as_str()));
         assert!(found.is_empty(), "no test covers the failpoints {found:?}");

@@ -37,8 +37,8 @@ async fn only_administrators_profile_servers_and_agents_and_pods_are_unaffected(
     let cases = [
         (vec!["cpu"], "boss_server::"),
         (vec!["heap"], "boss_server::"),
-        (vec!["cpu", "--node", node], "boss_node::"),
-        (vec!["heap", "--node", node], "boss_node::"),
+        (vec!["cpu", "--node", node], "boss_node"),
+        (vec!["heap", "--node", node], "boss_node"),
     ];
     let is_done = Cell::new(false);
     let profiles = async {

@@ -4,62 +4,63 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use boss_base::bugs::{self, Bug};
+use boss_node_runtime::{
+    self as runtime, Record, Runtime, Status,
+    monitored::{is_imported, owner::OwnedSandbox},
+};
+use boss_node_services::{Sandbox, probes::Health};
 use boss_proto::{
     ids::Uid,
     intent::{RestartPolicy, SandboxClass},
 };
 use boss_sandbox::{SandboxId, files};
+use futures_util::future::BoxFuture;
 
 use super::{Engine, hibernation, stopped_files};
-use crate::{
-    agent::{
-        engine::{container::Container, lifecycle::Phase, pod::Pod},
-        probes::Health,
-        sandbox::Sandbox,
-    },
-    runtime::{
-        self, Record, Runtime, Status,
-        monitored::{is_imported, owner::OwnedSandbox},
-    },
-};
+use crate::{container::Container, lifecycle::Phase, pod::Pod};
 
 impl Engine {
     /// Adopts the sandboxes of a previous agent; running ones keep running. No decision is made
     /// about them until the first pod list arrives. The argument lists the sandboxes on the node's
     /// disk, of any provider.
-    pub async fn adopt(&mut self, sandboxes: &[OwnedSandbox]) -> Result<(), runtime::Error> {
-        if bugs::on(Bug::SecondSandbox) {
-            return Ok(());
-        }
-        let runtimes = self.deps.providers.runtimes().to_vec();
-        self.mark_unsupported(sandboxes);
-        let mut adopted = BTreeSet::new();
-        for runtime in &runtimes {
-            // Sandboxes are listed by attempt. Each replaces its container's previous sandbox,
-            // whose exit status becomes `last_exit`.
-            for id in runtime.list(None)? {
-                // The providers' self-tests run in the background at this point.
-                let is_self_test =
-                    id == runtime::monitored::owner::trial_id(runtime.description().name());
-                if !is_self_test && !self.unsupported.contains_key(&id.pod_uid()) {
-                    adopted.insert(id.pod_uid());
-                    self.adopt_sandbox(runtime, id).await?;
+    pub fn adopt<'a>(
+        &'a mut self,
+        sandboxes: &'a [OwnedSandbox],
+    ) -> BoxFuture<'a, Result<(), runtime::Error>> {
+        Box::pin(async move {
+            if bugs::on(Bug::SecondSandbox) {
+                return Ok(());
+            }
+            let runtimes = self.deps.providers.runtimes().to_vec();
+            self.mark_unsupported(sandboxes);
+            let mut adopted = BTreeSet::new();
+            for runtime in &runtimes {
+                // Sandboxes are listed by attempt. Each replaces its container's previous sandbox,
+                // whose exit status becomes `last_exit`.
+                for id in runtime.list(None)? {
+                    // The providers' self-tests run in the background at this point.
+                    let is_self_test =
+                        id == runtime::monitored::owner::trial_id(runtime.description().name());
+                    if !is_self_test && !self.unsupported.contains_key(&id.pod_uid()) {
+                        adopted.insert(id.pod_uid());
+                        self.adopt_sandbox(runtime, id).await?;
+                    }
                 }
             }
-        }
-        // Include stopped pods: agents of earlier releases did not release their networks and host
-        // ports.
-        let is_idle =
-            |uid: &&Uid| self.pods.get(*uid).is_none_or(|pod| pod.phase() == Phase::Halted);
-        adopted.iter().filter(is_idle).for_each(|uid| self.release_network(uid));
-        adopted.iter().for_each(|uid| self.adopt_checkpoint(uid));
-        let pod_uids: Vec<&Uid> = self.pods.keys().chain(self.unsupported.keys()).collect();
-        self.deps.accounts.remove_orphans(pod_uids.iter().copied().cloned().collect()).await;
-        self.deps.volumes.sweep(pod_uids.into_iter().cloned().collect()).await;
-        self.deps.resources.adopt_image_volumes(self.deps.volumes.store());
-        self.expire_saved_commands();
-        self.count_running();
-        Ok(())
+            // Include stopped pods: agents of earlier releases did not release their networks and host
+            // ports.
+            let is_idle =
+                |uid: &&Uid| self.pods.get(*uid).is_none_or(|pod| pod.phase() == Phase::Halted);
+            adopted.iter().filter(is_idle).for_each(|uid| self.release_network(uid));
+            adopted.iter().for_each(|uid| self.adopt_checkpoint(uid));
+            let pod_uids: Vec<&Uid> = self.pods.keys().chain(self.unsupported.keys()).collect();
+            self.deps.accounts.remove_orphans(pod_uids.iter().copied().cloned().collect()).await;
+            self.deps.volumes.sweep(pod_uids.into_iter().cloned().collect()).await;
+            self.deps.resources.adopt_image_volumes(self.deps.volumes.store());
+            self.expire_saved_commands();
+            self.count_running();
+            Ok(())
+        })
     }
 
     /// Marks the pods whose provider this agent lacks. Their sandboxes may be running and cannot be

@@ -4,6 +4,11 @@ mod traces;
 
 use std::{sync::Arc, time::Duration};
 
+use boss_node_runtime::WaitReason;
+use boss_node_services::{
+    intent::{Role, is_temporary},
+    probes::{Checks, Health},
+};
 use boss_proto::{intent::RestartPolicy, v1};
 use boss_sandbox::{
     Spec, Values,
@@ -12,18 +17,7 @@ use boss_sandbox::{
 use boss_trace::Span;
 use tokio_util::sync::DropGuard;
 
-use crate::{
-    agent::{
-        engine::{
-            lifecycle::Phase,
-            order::{OrderState, Role},
-            resize::ResizeState,
-        },
-        intent::is_temporary,
-        probes::{Checks, Health},
-    },
-    runtime::WaitReason,
-};
+use crate::{lifecycle::Phase, order::OrderState, resize::ResizeState};
 
 /// The state of one container.
 pub(crate) struct Container {
@@ -66,7 +60,7 @@ pub(crate) struct Container {
     pub(crate) stop_reason: Option<StopReason>,
     pub(crate) resize: ResizeState,
     /// The state of a remote sandbox that has not started yet or is unreachable.
-    pub(crate) remote: Option<crate::runtime::remote::StatusOverride>,
+    pub(crate) remote: Option<boss_node_runtime::remote::StatusOverride>,
     /// Whether the next execution starts without the writable layer of the previous execution.
     pub(crate) has_lost_files: bool,
     /// Whether the current execution continues the processes of a checkpoint.

@@ -2,6 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_node_runtime::{self as runtime, WaitReason};
+use boss_node_services::{
+    events::Severity,
+    intent::{self, Execution, Node, Refusal, Role},
+    probes::{Health, ProbeEvent},
+};
 use boss_proto::{
     ids::Uid,
     intent::{PodPhase, Reason, RestartPolicy, SandboxClass},
@@ -14,20 +20,13 @@ use boss_sandbox::{
 
 use super::{Engine, desired_state};
 use crate::{
-    agent::{
-        engine::{
-            container::StopReason,
-            lifecycle::{Effect, Event, Phase, step},
-            messages::Progress,
-            order::{self, NextStep, Role},
-            reconcile::DesiredState,
-            restart::{self, RestartDecision},
-        },
-        intent::{self, Execution, Node, Refusal},
-        probes::{Health, ProbeEvent},
-        status::{self, events::Severity},
-    },
-    runtime::{self, WaitReason},
+    container::StopReason,
+    lifecycle::{Effect, Event, Phase, step},
+    messages::Progress,
+    order::{self, NextStep},
+    reconcile::DesiredState,
+    restart::{self, RestartDecision},
+    status,
 };
 
 /// The maximum backoff when polling for objects that a container references, and between starts
@@ -372,7 +371,7 @@ impl Engine {
             // A wake is not a restart.
             container.runs = container.runs.saturating_sub(1).max(1);
         } else if container.runs > 1 {
-            crate::agent::metrics::count_restart();
+            boss_node_services::metrics::count_restart();
         }
         self.plan(uid, index);
     }

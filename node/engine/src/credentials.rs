@@ -11,16 +11,15 @@ use std::{
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::Client;
+use boss_node_network::{Networks, proxy::ca};
+use boss_node_services::{
+    ConfigError,
+    objects::{self, FetchedObjects, Start},
+};
 use boss_proto::{credentials, ids::Uid, key::Key, v1};
 use boss_sandbox::{Spec, Workload};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
-
-use super::{
-    config_error::ConfigError,
-    objects::{self, FetchedObjects, Start},
-};
-use crate::network::{Networks, proxy::ca};
 
 /// Agents may not watch Secrets, so they poll them.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,7 +31,7 @@ const CERTIFICATES_MAX: usize = 256;
 
 /// The pods of this node that use the proxy. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Credentials {
+pub struct Credentials {
     client: Client,
     /// `None` on a node without pod networks.
     networks: Option<Networks>,
@@ -142,7 +141,7 @@ impl Credentials {
     }
 
     /// Applies a change of a running pod.
-    pub(crate) async fn sync(&self, pod: &v1::Pod) -> Result<(), ConfigError> {
+    pub async fn sync(&self, pod: &v1::Pod) -> Result<(), ConfigError> {
         self.read(pod).await?;
         self.deliver(pod).await
     }

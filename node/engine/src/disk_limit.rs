@@ -5,10 +5,9 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
+use boss_node_runtime::SandboxStore;
 use boss_sandbox::{SandboxId, commands};
 use tokio::sync::Mutex;
-
-use crate::runtime::SandboxStore;
 
 /// The minimum interval between two measurements of one sandbox.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,17 +8,17 @@ use std::{
 };
 
 use boss_base::tasks::OnExit;
+use boss_node_host::{
+    disk::unlinked,
+    pressure::DiskShortage,
+    volumes::{Volumes, remove_contents},
+};
+use boss_node_services::{Sandbox, SandboxIndex, volumes::claims::NodeClaims};
 use boss_proto::ids::Uid;
 use boss_sandbox::{Workload, disk_usage::DiskUsage, logs};
 use tokio::time::timeout;
 
 use super::{Engine, Evictor};
-use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex, volumes::claims::NodeClaims};
-use crate::{
-    disk::unlinked,
-    pressure::DiskShortage,
-    volumes::{Volumes, remove_contents},
-};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The ratio of idle time to measuring time.
@@ -30,7 +30,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const EXCESS_DIVISOR: u64 = 10;
 
 /// Monitors the disk that holds the state directory.
-pub(crate) struct DiskPressure {
+pub struct DiskPressure {
     state_dir: PathBuf,
     claims: NodeClaims,
     index: SandboxIndex,
@@ -42,7 +42,7 @@ pub(crate) struct DiskPressure {
 
 impl DiskPressure {
     /// Spawns the monitor, which runs until the agent's tasks are cancelled.
-    pub(crate) fn watch(state_dir: &Path, engine: &Engine, index: SandboxIndex) {
+    pub fn watch(state_dir: &Path, engine: &Engine, index: SandboxIndex) {
         let claims = engine.claims().clone();
         let tasks = claims.tasks.clone();
         let token = claims.tasks.token();

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use boss_node_services::{events::Severity, intent::Refusal};
 use boss_proto::{ids::Uid, intent::Reason, pod_restart, quantity::Bytes};
 
 use super::{Engine, has_finalizers, is_deleting};
-use crate::agent::{
-    engine::lifecycle::{Effect, Event, Phase, step},
-    intent::Refusal,
-    status::{self, events::Severity},
+use crate::{
+    lifecycle::{Effect, Event, Phase, step},
+    status,
 };
 
 /// The maximum grace period of a pod that exceeds its disk limit, since it can keep writing
@@ -33,7 +33,7 @@ impl Engine {
     }
 
     /// Fails the pods that get an I/O error from their image, so that it is not blamed on their programs.
-    pub(super) fn fail_for_image(&mut self, failure: &crate::artifacts::ReadFailure) {
+    pub(super) fn fail_for_image(&mut self, failure: &boss_node_images::ReadFailure) {
         for (uid, image) in self.deps.resources.readers(failure) {
             let Some(pod) = self.pods.get_mut(&uid) else { continue };
             let is_running = pod.phase() == Phase::Running && !pod.hibernation.holds_files();
@@ -147,7 +147,7 @@ impl Engine {
         }
         let now_ms = self.deps.clock.unix_millis();
         let mut status = status::pod_status(&local.status_inputs(desired, &self.deps, now_ms));
-        status.files_reset_at = status::timestamp(local.files_reset_at_us);
+        status.files_reset_at = boss_node_services::events::timestamp(local.files_reset_at_us);
         local.suspension.apply_to_status(&mut status);
         local.apply_hibernation_to_status(desired, &mut status, now_ms);
         local.apply_inodes_to_status(desired, &mut status, now_ms);

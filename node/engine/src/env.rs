@@ -4,6 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use boss_node_services::{
+    ConfigError,
+    intent::find_container,
+    objects::{FetchedObjects, Reference, lookup},
+};
 use boss_proto::{
     kind::Kind,
     limits::SANDBOX_VALUES_BYTES_MAX,
@@ -11,12 +16,6 @@ use boss_proto::{
 };
 use boss_sandbox::Values;
 use bytes::Bytes;
-
-use crate::agent::{
-    config_error::ConfigError,
-    intent::find_container,
-    objects::{FetchedObjects, Reference, lookup},
-};
 
 /// Resolves the variables of the named container from the fetched objects. Fails if a required
 /// object or key is missing.

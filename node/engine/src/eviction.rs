@@ -3,15 +3,12 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use boss_node_services::{events::Severity, volumes::claims::NodeClaims};
 use boss_proto::{ids::Uid, intent::Reason, quantity::Bytes, v1};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Engine, effects::DISK_GRACE_PERIOD_MAX};
-use crate::agent::{
-    engine::lifecycle::Phase,
-    status::{self, events::Severity},
-    volumes::claims::NodeClaims,
-};
+use crate::{lifecycle::Phase, status};
 
 /// Pods with this priority or higher are system-critical and never evicted.
 const PRIORITY_CRITICAL: i32 = 2_000_000_000;
@@ -44,7 +41,8 @@ impl Engine {
         self.evictor.clone()
     }
 
-    pub(crate) fn claims(&self) -> &NodeClaims {
+    /// The node's PersistentVolumeClaims.
+    pub fn claims(&self) -> &NodeClaims {
         self.deps.volumes.claims()
     }
 

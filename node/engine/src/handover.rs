@@ -9,11 +9,12 @@ use std::{
     time::Duration,
 };
 
+use boss_node_runtime::Runtime;
+use boss_node_services::Sandbox;
 use boss_proto::{ids::Uid, lifetime::sandbox_uid, v1};
 use boss_sandbox::commands;
 
 use super::Engine;
-use crate::{agent::sandbox::Sandbox, runtime::Runtime};
 
 /// How long records wait for a successor, which may have been placed on another node.
 const RETENTION: Duration = Duration::from_secs(3_600);

@@ -10,6 +10,11 @@ mod stopped;
 
 use std::time::Duration;
 
+use boss_node_services::{
+    Residence,
+    events::Severity,
+    intent::{Refusal, Role},
+};
 use boss_proto::{
     hibernation::{self, is_requested, run_state},
     ids::Uid,
@@ -29,12 +34,10 @@ use super::{
     container::Container,
     lifecycle::{Event, Phase},
     messages::Progress,
-    order::Role,
     pod::Pod,
     reconcile::DesiredState,
     restart, serial,
 };
-use crate::agent::{intent::Refusal, sandbox_index::Residence, status::events::Severity};
 
 const PROCESSES_LOST: &str = "ProcessesLost";
 

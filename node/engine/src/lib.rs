@@ -1,38 +1,44 @@
 //! The event loop that runs the pods bound to this node. It holds their desired and actual state,
-//! takes decisions from the pure modules, and carries them out in background tasks. It is
-//! independent of any particular provider.
+//! takes decisions from the pure modules, and carries them out in background tasks. It must not know
+//! any particular provider, the configuration file, or how the node registers.
+
+// Proving that the futures of image builds are `Send` exceeds the default limit.
+#![recursion_limit = "256"]
+#![warn(missing_docs)]
 
 mod adoption;
-pub(crate) mod container;
+mod container;
 mod container_sync;
+mod credentials;
 mod disk_limit;
-pub(crate) mod disk_pressure;
+mod disk_pressure;
 mod effects;
 mod env;
 mod eviction;
 mod handover;
 mod hibernation;
-pub mod lifecycle;
+mod lifecycle;
 mod membership;
 mod messages;
 mod network;
-pub(crate) mod order;
+mod order;
 mod orphans;
 mod pod;
 mod pod_directory;
 mod preparation;
 mod protected_files;
-pub(super) mod pull_secrets;
-pub mod reconcile;
+mod providers;
+mod reconcile;
 mod records;
 mod remote;
 mod resize;
-pub mod resources;
-pub mod restart;
+mod resources;
+mod restart;
 mod sandbox_tasks;
 mod serial;
 mod sources;
-pub(crate) mod stopped_files;
+pub mod status;
+mod stopped_files;
 mod successors;
 mod suspension;
 mod termination;
@@ -53,6 +59,16 @@ use boss_client::{
     Client, Query,
     watch::{EventKind, Item},
 };
+use boss_node_host::state_dir::Format;
+use boss_node_network::Warning;
+use boss_node_runtime as runtime;
+use boss_node_services::{
+    FileRequest, SandboxIndex,
+    events::{Events, Severity},
+    intent::{self, Refusal},
+    service_accounts::Accounts,
+    volumes::PodVolumes,
+};
 use boss_proto::{
     ids::{NodeName, Uid},
     intent::{PodPhase, Reason, RestartPolicy, RunState},
@@ -61,34 +77,21 @@ use boss_proto::{
     quantity::Amounts,
     v1,
 };
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
-pub use self::{eviction::Evictor, orphans::OrphanRetention};
+pub use self::{
+    credentials::Credentials, disk_pressure::DiskPressure, eviction::Evictor,
+    orphans::OrphanRetention, providers::Providers, resources::PodResources,
+};
 use self::{
     lifecycle::{Event, Phase},
     messages::{Message, Progress},
     pod::Pod,
     reconcile::{Action, DesiredState, ListState, reconcile},
-    resources::PodResources,
     sandbox_tasks::SandboxTasks,
     sources::Sources,
-};
-use crate::{
-    agent::{
-        credentials::Credentials,
-        identity::service_accounts::Accounts,
-        intent::{self, Refusal},
-        providers::Providers,
-        sandbox_index::SandboxIndex,
-        status::{
-            events::{Events, Severity},
-            reporter::Reporter,
-        },
-        volumes::PodVolumes,
-    },
-    network::Warning,
-    runtime,
-    state_dir::Format,
+    status::Reporter,
 };
 
 /// The capacity of the channel from background tasks to the engine. Each task has at most one
@@ -140,7 +143,8 @@ pub struct EngineDeps {
 /// The state of the event loop.
 pub struct Engine {
     deps: EngineDeps,
-    pub(super) credentials: Credentials,
+    /// Delivers the credentials of pods to the node's proxy.
+    pub credentials: Credentials,
     desired: BTreeMap<Uid, Arc<v1::Pod>>,
     pods: BTreeMap<Uid, Pod>,
     /// Pods with sandboxes of a provider that this agent lacks, with the provider's name. The
@@ -156,7 +160,7 @@ pub struct Engine {
     running: Arc<AtomicU32>,
     evictor: Evictor,
     evictions: mpsc::Receiver<eviction::Request>,
-    file_requests: mpsc::Receiver<stopped_files::Request>,
+    file_requests: mpsc::Receiver<FileRequest>,
     /// Warnings from the network about pods, such as blocked traffic.
     network_warnings: mpsc::Receiver<Warning>,
     /// The node's current address.
@@ -220,59 +224,68 @@ impl Engine {
 
     /// Runs until the tasks are cancelled or a provider is broken. Only a restart of the agent
     /// repairs the latter.
-    pub async fn run(&mut self, mut items: mpsc::Receiver<Item>) -> Result<(), runtime::Error> {
-        self.sandbox_tasks.spawn("pod traffic", self.traffic.clone().run());
-        let token = self.deps.tasks.token();
-        let mut counts = tokio::time::interval(COUNT_INTERVAL);
-        counts.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut read_failures = self.deps.resources.read_failures();
-        let mut is_count_stale = false;
-        loop {
-            tokio::select! {
-                () = token.cancelled() => return Ok(()),
-                _ = counts.tick(), if is_count_stale => {
-                    self.count_running();
-                    is_count_stale = false;
-                    continue;
+    pub fn run(
+        &mut self,
+        mut items: mpsc::Receiver<Item>,
+    ) -> BoxFuture<'_, Result<(), runtime::Error>> {
+        Box::pin(async move {
+            self.sandbox_tasks.spawn("pod traffic", self.traffic.clone().run());
+            let token = self.deps.tasks.token();
+            let mut counts = tokio::time::interval(COUNT_INTERVAL);
+            counts.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            let mut read_failures = self.deps.resources.read_failures();
+            let mut is_count_stale = false;
+            loop {
+                tokio::select! {
+                    () = token.cancelled() => return Ok(()),
+                    _ = counts.tick(), if is_count_stale => {
+                        self.count_running();
+                        is_count_stale = false;
+                        continue;
+                    }
+                    Some(item) = items.recv() => self.handle_item(item),
+                    Some(failure) = read_failures.recv() => self.fail_for_image(&failure),
+                    Some(request) = self.evictions.recv() => self.handle_eviction(request),
+                    Some(request) = self.file_requests.recv() => self.handle_file_request(request),
+                    Some(message) = self.messages.recv() => self.handle_message(message)?,
+                    Some(warning) = self.network_warnings.recv() => self.handle_warning(warning),
+                    Ok(()) = self.address.changed() => self.handle_address(),
                 }
-                Some(item) = items.recv() => self.handle_item(item),
-                Some(failure) = read_failures.recv() => self.fail_for_image(&failure),
-                Some(request) = self.evictions.recv() => self.handle_eviction(request),
-                Some(request) = self.file_requests.recv() => self.handle_file_request(request),
-                Some(message) = self.messages.recv() => self.handle_message(message)?,
-                Some(warning) = self.network_warnings.recv() => self.handle_warning(warning),
-                Ok(()) = self.address.changed() => self.handle_address(),
+                is_count_stale = true;
             }
-            is_count_stale = true;
-        }
+        })
     }
 
     /// Terminates all pods as a deletion would, but within `grace_max`, and keeps their objects and
     /// files. The engine must not be used afterwards.
-    pub async fn terminate_all(&mut self, grace_max: Duration) {
-        // The channel is no longer read, so senders must not block on it.
-        self.messages.close();
-        self.hibernate_suspended_vms().await;
-        self.sandbox_tasks.terminate_all(self.pods.values(), grace_max).await;
+    pub fn terminate_all(&mut self, grace_max: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // The channel is no longer read, so senders must not block on it.
+            self.messages.close();
+            self.hibernate_suspended_vms().await;
+            self.sandbox_tasks.terminate_all(self.pods.values(), grace_max).await;
+        })
     }
 
     /// Stops all running sandboxes for a node shutdown. Pod objects are left unchanged.
-    pub async fn stop_all(&self, grace: Duration) {
-        self.hibernate_suspended_vms().await;
-        let running = self.pods.values().flat_map(|pod| {
-            let is_running = |index: &usize| {
-                matches!(pod.containers[*index].phase, Phase::Starting | Phase::Running)
-            };
-            (0..pod.containers.len()).filter(is_running).filter_map(|index| pod.sandbox(index))
-        });
-        let stops = running.map(|sandbox| async move {
-            if let Err(error) =
-                self.deps.resources.stop(&*sandbox.runtime, &sandbox.id, grace).await
-            {
-                tracing::warn!(sandbox = %sandbox.id, %error, "failed to stop the sandbox");
-            }
-        });
-        futures_util::future::join_all(stops).await;
+    pub fn stop_all(&self, grace: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.hibernate_suspended_vms().await;
+            let running = self.pods.values().flat_map(|pod| {
+                let is_running = |index: &usize| {
+                    matches!(pod.containers[*index].phase, Phase::Starting | Phase::Running)
+                };
+                (0..pod.containers.len()).filter(is_running).filter_map(|index| pod.sandbox(index))
+            });
+            let stops = running.map(|sandbox| async move {
+                if let Err(error) =
+                    self.deps.resources.stop(&*sandbox.runtime, &sandbox.id, grace).await
+                {
+                    tracing::warn!(sandbox = %sandbox.id, %error, "failed to stop the sandbox");
+                }
+            });
+            futures_util::future::join_all(stops).await;
+        })
     }
 
     fn count_running(&self) {

@@ -9,7 +9,7 @@
 
 /// The state of a pod or container on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Known, but not started yet.
     Waiting,
     /// The provider is preparing the sandbox.
@@ -37,7 +37,8 @@ pub enum Phase {
 
 impl Phase {
     /// Every phase.
-    pub const ALL: [Phase; 11] = [
+    #[cfg(test)]
+    pub(crate) const ALL: [Phase; 11] = [
         Phase::Waiting,
         Phase::Preparing,
         Phase::Starting,
@@ -53,20 +54,20 @@ impl Phase {
 
     /// Whether the pod is stopped or stopping on request, and keeps its files.
     #[must_use]
-    pub fn is_halted(self) -> bool {
+    pub(crate) fn is_halted(self) -> bool {
         matches!(self, Phase::Halting | Phase::Halted)
     }
 
     /// Whether the pod is being removed from this node, or has been.
     #[must_use]
-    pub fn is_terminating(self) -> bool {
+    pub(crate) fn is_terminating(self) -> bool {
         matches!(self, Phase::Stopping | Phase::Removing | Phase::Gone)
     }
 }
 
 /// An input to the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The pod should run on this node.
     Begin,
     /// The sandbox is ready to start.
@@ -93,7 +94,8 @@ pub enum Event {
 
 impl Event {
     /// Every event.
-    pub const ALL: [Event; 11] = [
+    #[cfg(test)]
+    pub(crate) const ALL: [Event; 11] = [
         Event::Begin,
         Event::Prepared,
         Event::Started,
@@ -110,7 +112,7 @@ impl Event {
 
 /// An action for the agent to carry out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// Prepare the sandbox of the next attempt.
     Prepare,
     /// Start the sandbox.
@@ -134,7 +136,7 @@ pub enum Effect {
 /// Returns the next phase and its effects. An event that does not fit the phase is stale and
 /// changes nothing.
 #[must_use]
-pub fn step(phase: Phase, event: Event) -> (Phase, Vec<Effect>) {
+pub(crate) fn step(phase: Phase, event: Event) -> (Phase, Vec<Effect>) {
     use Effect::{ArmBackoff, Halt, Prepare, Release, Remove, Report, Start, Stop, WatchForExit};
     match (phase, event) {
         (Phase::Waiting | Phase::Halted, Event::Begin)

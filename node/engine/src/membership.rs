@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use boss_client::Client;
+use boss_node_network::Networks;
 use boss_proto::{
     ids::Uid,
     network_groups,
@@ -13,7 +14,6 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{messages::Progress, sandbox_tasks::Reply};
-use crate::network::Networks;
 
 /// After this time the pod starts anyway, because a server or a node may be unreachable.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,12 +1,13 @@
 //! The messages from the engine's tasks to the engine.
 
+use boss_node_host::volumes::SizeLimitExceeded;
+use boss_node_runtime as runtime;
+use boss_node_services::probes;
 use boss_proto::ids::Uid;
 use boss_sandbox::{
     Values,
     files::{Exit, Running},
 };
-
-use crate::{agent::probes, runtime, volumes::SizeLimitExceeded};
 
 /// A message from a task about one pod.
 #[derive(Debug)]

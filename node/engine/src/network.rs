@@ -2,20 +2,16 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use boss_node_network::Warning;
+use boss_node_services::events::Severity;
 use boss_proto::ids::Uid;
 use tokio::sync::{mpsc, watch};
 
 use super::Engine;
 use crate::{
-    agent::{
-        engine::{
-            container::{Container, StopReason},
-            lifecycle::Phase,
-            pod::Pod,
-        },
-        status::events::Severity,
-    },
-    network::Warning,
+    container::{Container, StopReason},
+    lifecycle::Phase,
+    pod::Pod,
 };
 
 /// The maximum grace period of a disconnected pod: the node is not Ready until the pod has stopped.

@@ -5,22 +5,9 @@
 //! except that a postStart hook blocks the containers after its own. Once they have exited, the
 //! sidecars stop in reverse order. An ephemeral container starts once any other has been started.
 
-use boss_proto::{intent::RestartPolicy, v1};
+use boss_node_services::intent::Role;
 
-use crate::agent::engine::lifecycle::Phase;
-
-/// The role of a container in its pod.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// Runs to completion before the main containers.
-    Init,
-    /// Starts before the main containers and stops after them.
-    Sidecar,
-    /// Runs the pod's workload.
-    Main,
-    /// Was added for debugging. It runs once, and has no effect on the pod's phase.
-    Ephemeral,
-}
+use crate::lifecycle::Phase;
 
 /// The state of one container, as far as ordering depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,29 +35,6 @@ pub(crate) enum NextStep {
     Stop(Vec<usize>),
     /// No container of the pod will run again.
     Finished,
-}
-
-impl Role {
-    /// Returns the role of an entry of `initContainers`.
-    pub(crate) fn for_init_container(container: &v1::Container) -> Self {
-        if container.restart_policy == "Always" { Self::Sidecar } else { Self::Init }
-    }
-
-    /// Whether the container is an entry of `initContainers`.
-    fn is_init(self) -> bool {
-        matches!(self, Self::Init | Self::Sidecar)
-    }
-
-    /// Returns the effective restart policy of this role, given the pod's policy.
-    pub(crate) fn restart_policy(self, pod_policy: RestartPolicy) -> RestartPolicy {
-        match (self, pod_policy) {
-            (Self::Ephemeral, _) => RestartPolicy::Never,
-            (Self::Sidecar, _) => RestartPolicy::Always,
-            // An init container only needs to succeed once.
-            (Self::Init, RestartPolicy::Always) => RestartPolicy::OnFailure,
-            (Self::Init | Self::Main, pod_policy) => pod_policy,
-        }
-    }
 }
 
 impl OrderState {
@@ -290,7 +254,7 @@ mod tests {
 
     #[test]
     fn an_init_container_restarts_until_it_succeeds_once() {
-        use RestartPolicy::{Always, Never, OnFailure};
+        use boss_proto::intent::RestartPolicy::{Always, Never, OnFailure};
         for (role, pod_policy, expected) in [
             (Role::Init, Always, OnFailure),
             (Role::Init, Never, Never),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use boss_base::files;
+use boss_node_services::events::Severity;
 use boss_proto::{
     ids::{Incarnation, Uid},
     intent::RunState,
@@ -18,7 +19,6 @@ use super::{
     Engine,
     lifecycle::{Event, Phase},
 };
-use crate::agent::status::events::Severity;
 
 /// How long after a restore a pod that has replaced another one keeps running, so that the leader
 /// can adopt it with its processes.

@@ -6,6 +6,12 @@ use std::{
     time::Duration,
 };
 
+use boss_node_runtime::Runtime;
+use boss_node_services::{
+    Sandbox,
+    intent::{self, Refusal, Role},
+    probes::ProbeTarget,
+};
 use boss_proto::{
     ids::Uid,
     intent::{NetworkMode, RestartPolicy, SandboxClass},
@@ -16,22 +22,14 @@ use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    agent::{
-        engine::{
-            EngineDeps,
-            container::Container,
-            hibernation::HibernationState,
-            lifecycle::Phase,
-            order::{OrderState, Role},
-            resources::PodResources,
-            suspension::SuspensionState,
-        },
-        intent::{self, Refusal},
-        probes::ProbeTarget,
-        sandbox::Sandbox,
-        status::{ContainerInputs, StatusInputs},
-    },
-    runtime::Runtime,
+    EngineDeps,
+    container::Container,
+    hibernation::HibernationState,
+    lifecycle::Phase,
+    order::OrderState,
+    resources::PodResources,
+    status::{ContainerInputs, StatusInputs},
+    suspension::SuspensionState,
 };
 
 /// One pod on this node.

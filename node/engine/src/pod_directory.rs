@@ -2,14 +2,12 @@
 
 use std::{fs, io, path::Path};
 
+use boss_node_runtime::{Error, monitored::owner};
 use boss_proto::{ids::Uid, intent::Reason};
 use boss_sandbox::container::RootDevice;
 
 use super::{Engine, is_deleting, pod::Pod};
-use crate::{
-    agent::providers::Providers,
-    runtime::{Error, monitored::owner},
-};
+use crate::providers::Providers;
 
 impl Engine {
     /// Adopts the deleted pods that have a directory but no sandbox, so that they are removed like

@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_node_runtime::{self as runtime, Runtime, WaitReason};
+use boss_node_services::{ConfigError, executions_kept, metrics::PhaseTimer, objects::Start};
 use boss_proto::{intent::Reason, v1};
 use boss_sandbox::{Spec, Values, Workload};
 use tokio::sync::Mutex;
@@ -10,13 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     membership, messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources,
 };
-use crate::{
-    agent::{
-        config_error::ConfigError, metrics::PhaseTimer, objects::Start, providers::Providers,
-        sandbox_index::executions_kept,
-    },
-    runtime::{self, Runtime, WaitReason},
-};
+use crate::providers::Providers;
 
 /// The delay before a slow preparation first reports its progress.
 const FIRST_REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -34,7 +30,7 @@ pub(super) struct Preparation {
     pub(super) sources: Sources,
     pub(super) resources: PodResources,
     pub(super) providers: Providers,
-    pub(super) memory: crate::agent::memory::MemoryState,
+    pub(super) memory: boss_node_services::MemoryState,
     pub(super) reply: Reply,
 }
 
@@ -168,12 +164,12 @@ fn config_wait_reason(error: &ConfigError, spec: &Spec) -> WaitReason {
     // claim's newest copy. Clients would take a configuration error as final.
     let is_recovering = matches!(
         error,
-        ConfigError::Claim(crate::agent::volumes::claims::Error::AwaitsRecovery(_))
+        ConfigError::Claim(boss_node_services::volumes::claims::Error::AwaitsRecovery(_))
     );
     let is_transient = is_recovering
         || matches!(
             error,
-            ConfigError::SetUpVolume { source: crate::volumes::Error::ClaimInUse, .. }
+            ConfigError::SetUpVolume { source: boss_node_host::volumes::Error::ClaimInUse, .. }
         );
     let waiting = match spec.workload {
         Workload::Container(_) if is_transient => "ContainerCreating",

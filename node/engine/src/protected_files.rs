@@ -1,6 +1,10 @@
 //! Keeps a pod with scheduled snapshots from starting again without its files, after its node has
 //! rebooted or lost its disk.
 
+use boss_node_services::{
+    events::Severity,
+    intent::{Refusal, Role},
+};
 use boss_proto::{
     hibernation,
     ids::Uid,
@@ -12,10 +16,9 @@ use boss_proto::{
 };
 
 use super::{
-    Engine, container::Container, desired_state, lifecycle::Event, order::Role, pod::Pod,
+    Engine, container::Container, desired_state, lifecycle::Event, pod::Pod,
     reconcile::DesiredState,
 };
-use crate::agent::{intent::Refusal, status::events::Severity};
 
 impl Engine {
     /// Restarts the pod with the files that are still on disk, which are newer than any snapshot.

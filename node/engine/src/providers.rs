@@ -13,6 +13,9 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
+use boss_node_network::Networks;
+use boss_node_runtime::{Error, Runtime, WaitReason, disabled, registry};
+use boss_node_services::intent::{self, Refusal};
 use boss_proto::{
     annotations,
     features::Feature,
@@ -23,11 +26,6 @@ use boss_sandbox::SandboxId;
 use tokio::sync::{Mutex, Notify, SemaphorePermit};
 
 use self::start_limits::StartLimits;
-use crate::{
-    agent::intent::{self, Refusal},
-    network::Networks,
-    runtime::{Error, Runtime, WaitReason, disabled, registry},
-};
 
 /// The reason reported for a provider until its first self-test has finished.
 const STARTING: &str = "the first self-test is still running";
@@ -90,7 +88,7 @@ impl Providers {
 
     /// The providers that this build supports.
     #[must_use]
-    pub fn runtimes(&self) -> &[Arc<dyn Runtime>] {
+    pub(crate) fn runtimes(&self) -> &[Arc<dyn Runtime>] {
         &self.runtimes
     }
 
@@ -123,7 +121,7 @@ impl Providers {
     }
 
     /// Resolves when a report may have changed. Supports only one waiter.
-    pub(crate) async fn changed(&self) {
+    pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
@@ -172,7 +170,7 @@ impl Providers {
 
     /// Checks the providers at this interval, each independently: the self-test of an unresponsive
     /// back end takes minutes.
-    pub(crate) async fn run_checks(&self, interval: Duration) {
+    pub async fn run_checks(&self, interval: Duration) {
         let checks =
             self.runtimes.iter().map(|runtime| self.check_periodically(&**runtime, interval));
         futures_util::future::join_all(checks).await;
@@ -187,7 +185,7 @@ impl Providers {
     }
 
     /// Triggers an immediate check of all providers.
-    pub(crate) fn trigger_checks(&self) {
+    pub fn trigger_checks(&self) {
         self.self_tests.values().for_each(|tests| tests.is_due.notify_one());
     }
 
@@ -329,7 +327,7 @@ impl Providers {
 
     /// Returns the provider that the pod is bound to, if it can run the pod. Called again before
     /// each start, since conditions may have changed since binding.
-    pub fn choose(&self, pod: &v1::Pod) -> Result<Arc<dyn Runtime>, Refusal> {
+    pub(crate) fn choose(&self, pod: &v1::Pod) -> Result<Arc<dyn Runtime>, Refusal> {
         let default_spec = v1::PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&default_spec);
         let class = intent::class(spec)?;
@@ -376,8 +374,9 @@ fn is_allowed(pod: &v1::Pod, provider: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use boss_node_runtime::fake::FakeRuntime;
+
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
 
     #[tokio::test]
     async fn a_provider_that_was_briefly_unhealthy_is_used_once_it_recovers() {

@@ -6,22 +6,22 @@ use std::collections::BTreeMap;
 use boss_base::bugs::{self, Bug};
 use boss_proto::ids::Uid;
 
-use crate::agent::engine::lifecycle::Phase;
+use crate::lifecycle::Phase;
 
 /// The desired state of one pod that is bound to this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct DesiredState {
+pub(crate) struct DesiredState {
     /// The pod is being deleted.
-    pub deleting: bool,
+    pub(crate) deleting: bool,
     /// The pod's status has a terminal phase.
-    pub terminal: bool,
+    pub(crate) terminal: bool,
     /// The pod should be stopped, and keep its files.
-    pub halted: bool,
+    pub(crate) halted: bool,
 }
 
 /// Whether the pod list from the registry is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ListState {
+pub(crate) enum ListState {
     /// The list is partial, so a missing pod may still exist.
     Incomplete,
     /// The list is complete.
@@ -30,7 +30,7 @@ pub enum ListState {
 
 /// The action to take for one pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     /// Run the pod.
     Begin(Uid),
     /// Stop the pod and keep its files.
@@ -49,7 +49,7 @@ pub enum Action {
 /// Returns the actions that bring the actual state to the desired state. Safe to call at any time,
 /// and repeatedly.
 #[must_use]
-pub fn reconcile(
+pub(crate) fn reconcile(
     desired: &BTreeMap<Uid, DesiredState>,
     actual: &BTreeMap<Uid, Phase>,
     list: ListState,

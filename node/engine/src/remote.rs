@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use boss_client::Client;
+use boss_node_runtime::remote::{State, StatusOverride};
 use boss_proto::{
     ids::Uid,
     intent::{PodPhase, Reason, SandboxClass, SandboxState},
@@ -11,7 +12,6 @@ use boss_proto::{
 };
 
 use super::{Engine, messages::Progress, pod::Pod, sandbox_tasks::Reply};
-use crate::runtime::remote::{State, StatusOverride};
 
 /// How often the shim's status override is read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

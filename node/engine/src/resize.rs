@@ -3,6 +3,10 @@
 
 use std::time::Duration;
 
+use boss_node_services::{
+    events::{Severity, timestamp},
+    intent::{self, Role},
+};
 use boss_proto::{
     hibernation,
     ids::Uid,
@@ -11,11 +15,7 @@ use boss_proto::{
     v1,
 };
 
-use super::{Engine, container::Container, messages::Progress, order::Role, pod::Pod, serial};
-use crate::agent::{
-    intent,
-    status::{events::Severity, timestamp},
-};
+use super::{Engine, container::Container, messages::Progress, pod::Pod, serial};
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 

@@ -19,6 +19,11 @@ use std::{
     time::Duration,
 };
 
+use boss_node_host::pod_network::Network;
+use boss_node_images::{ImageGuard, Images, UseGuard};
+use boss_node_network::{NetworkRequest, Networks};
+use boss_node_runtime::{Error, Resources, Runtime, WaitReason};
+use boss_node_services::{Builds, metrics::PhaseTimer, snapshots::Fetcher};
 use boss_proto::{
     ids::Uid,
     intent::{Reason, SandboxClass},
@@ -30,12 +35,6 @@ use boss_sandbox::{
 };
 
 use self::{image_volumes::VolumeImages, images::Pull};
-use crate::{
-    agent::{builds::Builds, metrics::PhaseTimer, snapshots::Fetcher},
-    artifacts::{ImageGuard, Images, UseGuard},
-    network::{Network, NetworkRequest, Networks},
-    runtime::{Error, Resources, Runtime, WaitReason},
-};
 
 /// The resources of all pods of a node. Clones share them.
 #[derive(Clone)]
@@ -96,7 +95,7 @@ impl PodResources {
 
     /// Enables the pods of build steps.
     #[must_use]
-    pub(crate) fn with_builds(self, builds: Builds) -> Self {
+    pub fn with_builds(self, builds: Builds) -> Self {
         Self { builds: Some(Arc::new(builds)), ..self }
     }
 

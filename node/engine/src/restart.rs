@@ -6,15 +6,15 @@ use boss_proto::intent::RestartPolicy;
 use boss_sandbox::files::{Exit, ExitKind};
 
 /// The backoff before the first of consecutive restarts.
-pub const BACKOFF_FIRST: Duration = Duration::from_millis(500);
+pub(crate) const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 /// The maximum backoff.
-pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
+pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A run of at least this length resets the backoff.
-pub const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10 * 60);
+pub(crate) const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// The restart decision for an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RestartDecision {
+pub(crate) enum RestartDecision {
     /// The sandbox is not restarted.
     Final,
     /// The sandbox is restarted.
@@ -39,7 +39,7 @@ impl RestartDecision {
 /// Applies the restart policy. `failures_before` counts the consecutive quick failures before this
 /// execution.
 #[must_use]
-pub fn decide(policy: RestartPolicy, exit: &Exit, failures_before: u32) -> RestartDecision {
+pub(crate) fn decide(policy: RestartPolicy, exit: &Exit, failures_before: u32) -> RestartDecision {
     let should_restart = match policy {
         RestartPolicy::Always => true,
         RestartPolicy::OnFailure => !exit.is_success(),
@@ -55,7 +55,7 @@ pub fn decide(policy: RestartPolicy, exit: &Exit, failures_before: u32) -> Resta
 
 /// The backoff before consecutive restart number `failures`, counted from 1.
 #[must_use]
-pub fn backoff(failures: u32) -> Duration {
+pub(crate) fn backoff(failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(16);
     BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX)
 }

@@ -7,6 +7,12 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::{Client, DeleteOptions, Error as ClientError, Query};
+use boss_node_runtime::{self as runtime, Runtime, Status};
+use boss_node_services::{
+    SandboxIndex,
+    metrics::PhaseTimer,
+    probes::{ProbeEvent, ProbeWorker},
+};
 use boss_proto::{
     ids::Uid,
     intent::{Reason, SandboxClass},
@@ -24,25 +30,17 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    agent::{
-        engine::{
-            disk_limit::DiskWatch,
-            messages::{Message, Progress},
-            pod::Pod,
-            pod_directory,
-            preparation::Preparation,
-            resources::PodResources,
-            serial,
-            sources::Sources,
-            termination::{self, Termination},
-            termination_message,
-        },
-        metrics::PhaseTimer,
-        probes::{ProbeEvent, ProbeWorker},
-        providers::Providers,
-        sandbox_index::SandboxIndex,
-    },
-    runtime::{self, Runtime, Status},
+    disk_limit::DiskWatch,
+    messages::{Message, Progress},
+    pod::Pod,
+    pod_directory,
+    preparation::Preparation,
+    providers::Providers,
+    resources::PodResources,
+    serial,
+    sources::Sources,
+    termination::{self, Termination},
+    termination_message,
 };
 
 /// The delay before a failed local operation is retried.

@@ -3,24 +3,23 @@
 use std::sync::Arc;
 
 use boss_client::Client;
+use boss_node_host::state_dir::Format;
+use boss_node_runtime::monitored::owner;
+use boss_node_services::{
+    ConfigError,
+    intent::containers,
+    objects::{self, Start},
+    pull_secrets::{self, PullSecrets},
+    service_accounts::Accounts,
+    volumes::{Contents, PodVolumes},
+};
 use boss_proto::v1;
 use boss_sandbox::{Spec, Values, Workload};
 use futures_util::future::join;
 use tokio::sync::Mutex;
 
-use super::{
-    env,
-    pull_secrets::{self, PullSecrets},
-};
-use crate::agent::{
-    config_error::ConfigError,
-    credentials::Credentials,
-    identity::service_accounts::Accounts,
-    intent::containers,
-    objects::{self, Start},
-    volumes::{Contents, PodVolumes},
-};
-use crate::{runtime::monitored::owner, state_dir::Format};
+use super::env;
+use crate::credentials::Credentials;
 
 /// The sources of a container's inputs.
 #[derive(Clone)]

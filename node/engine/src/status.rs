@@ -2,10 +2,11 @@
 
 mod conditions;
 mod container;
-pub mod events;
-pub(crate) mod image_events;
-pub mod reporter;
+pub mod image_events;
+pub(crate) mod reporter;
 
+use boss_node_services::intent::Refusal;
+use boss_node_services::{events::timestamp, intent::Role};
 use boss_proto::{
     ids::Uid,
     intent::{PodPhase, SandboxState},
@@ -15,15 +16,11 @@ use boss_sandbox::{
     SandboxId,
     files::{Exit, ExitKind},
 };
-use pbjson_types::Timestamp;
 
-pub use container::describe_oom_kills;
+pub(crate) use container::describe_oom_kills;
 
-use super::{
-    engine::{container::Container, order::Role},
-    intent::Refusal,
-};
-use crate::agent::engine::{lifecycle::Phase, resources::ReadyTimes};
+pub use self::reporter::Reporter;
+use crate::{container::Container, lifecycle::Phase, resources::ReadyTimes};
 
 /// The reason of a pod that is stopped on request.
 const STOPPED: &str = "Stopped";
@@ -301,21 +298,13 @@ fn with_container_name(
 
 /// Formats bytes for people: `52.1 MiB`.
 #[must_use]
-pub fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let tenths = |unit: u64| format!("{}.{}", bytes / unit, bytes % unit * 10 / unit);
     match bytes {
         ..0x10_0000 => format!("{} KiB", tenths(1 << 10)),
         0x10_0000..0x4000_0000 => format!("{} MiB", tenths(1 << 20)),
         _ => format!("{} GiB", tenths(1 << 30)),
     }
-}
-
-/// Converts Unix microseconds to a timestamp; `None` for 0.
-#[must_use]
-pub fn timestamp(unix_us: u64) -> Option<Timestamp> {
-    let seconds = i64::try_from(unix_us / 1_000_000).ok()?;
-    let nanos = i32::try_from(unix_us % 1_000_000 * 1_000).ok()?;
-    (unix_us > 0).then_some(Timestamp { seconds, nanos })
 }
 
 #[cfg(test)]

@@ -8,31 +8,23 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_guest::IDLE_COMMAND;
+use boss_node_runtime::{self as runtime, Error, Runtime, monitored::is_imported};
+use boss_node_services::{
+    FileAccess, FileRequest, FileResponder, Sandbox,
+    intent::{self, Execution, Node},
+    objects::Start,
+};
 use boss_proto::{
     containers::default_container,
-    ids::Uid,
     intent::{Reason, SandboxClass},
     snapshots, v1,
 };
 use boss_sandbox::{SandboxId, Spec, Values, Workload, container::Network, spec::Attachment};
-use tokio::sync::{Mutex, Semaphore, oneshot};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::sync::{Mutex, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 use super::{Engine, lifecycle::Phase, pod::Pod, resources::PodResources, sources::Sources};
-use crate::{
-    agent::{
-        intent::{self, Execution, Node},
-        objects::Start,
-        sandbox::Sandbox,
-        sandbox_index::SandboxIndex,
-    },
-    runtime::{self, Error, Runtime, monitored::is_imported},
-};
 
-/// A request can overtake the watch event of a new pod, or the exit of a container. It is repeated
-/// this often, at this interval.
-const RETRIES_MAX: usize = 400;
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// The time in which a microVM must flush its disk.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// The delay before a failed removal is retried.
@@ -43,56 +35,15 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 /// Limits the temporary microVMs, because the scheduler reserves no memory for stopped pods.
 static FILE_SERVERS: Semaphore = Semaphore::const_new(4);
 
-/// The sandbox through which a container's files can be reached while this value exists.
-pub(crate) struct FileAccess {
-    pub(crate) sandbox: Sandbox,
-    _file_server: Option<DropGuard>,
-}
-
-/// A request to the engine, which drops it if the latest execution is all there is.
-pub(crate) struct Request {
-    uid: Uid,
-    container: String,
-    /// `None` asks for a retry.
-    response: Responder,
-}
-
-type Responder = oneshot::Sender<Option<Result<FileAccess, Error>>>;
-
-impl SandboxIndex {
-    /// Gives access to a container's files. `None` if it has none on this node.
-    pub(crate) async fn files(
-        &self,
-        uid: &Uid,
-        container: &str,
-    ) -> Result<Option<FileAccess>, Error> {
-        let latest = || self.follow(uid)?.borrow().executions(container).next_back().cloned();
-        for _ in 0..RETRIES_MAX {
-            let needs_engine = latest().is_none_or(|sandbox| is_stopped_vm(&sandbox));
-            let Some(engine) = self.file_requests.get().filter(|_| needs_engine) else { break };
-            let (response, received) = oneshot::channel();
-            let request = Request { uid: uid.clone(), container: container.to_owned(), response };
-            let _ = engine.send(request).await;
-            match received.await {
-                Ok(Some(result)) => return result.map(Some),
-                Ok(None) => tokio::time::sleep(RETRY_INTERVAL).await,
-                Err(_) => break,
-            }
-        }
-        Ok(latest().map(|sandbox| FileAccess { sandbox, _file_server: None }))
-    }
-}
-
-fn is_stopped_vm(Sandbox { runtime, id, .. }: &Sandbox) -> bool {
-    is_vm(&**runtime) && runtime.inspect(id).is_ok_and(|record| record.exit.is_some())
-}
-
 fn is_vm(runtime: &dyn Runtime) -> bool {
     runtime.description().class() == SandboxClass::Microvm
 }
 
 impl Engine {
-    pub(super) fn handle_file_request(&self, Request { uid, container, response }: Request) {
+    pub(super) fn handle_file_request(
+        &self,
+        FileRequest { uid, container, response }: FileRequest,
+    ) {
         let Some((pod, desired)) = self.pods.get(&uid).zip(self.desired.get(&uid)) else {
             return drop(response.send(None));
         };
@@ -177,7 +128,7 @@ struct Task {
 }
 
 impl Task {
-    async fn run(self, response: Responder) {
+    async fn run(self, response: FileResponder) {
         let _guard = self.serial.lock().await;
         if self.cancel.is_cancelled() || response.is_closed() || self.is_for_other_container() {
             return;
@@ -221,7 +172,7 @@ impl Task {
         self.runtime.keep(id).await
     }
 
-    async fn serve_from_vm(&self, response: Responder) {
+    async fn serve_from_vm(&self, response: FileResponder) {
         let Some(_permit) = self.cancel.run_until_cancelled(FILE_SERVERS.acquire()).await else {
             return;
         };

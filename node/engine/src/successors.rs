@@ -1,6 +1,7 @@
 //! Lets a restored cluster continue with the pods that have replaced those of its backup: records
 //! them, holds back their predecessors, and resumes managing them once the leader has adopted them.
 
+use boss_node_services::{events::Severity, intent::Refusal};
 use boss_proto::{
     hibernation::{self, Location},
     ids::Uid,
@@ -15,7 +16,6 @@ use super::{
     lifecycle::{Event, Phase},
     reconcile::DesiredState,
 };
-use crate::agent::{intent::Refusal, status::events::Severity};
 
 impl Engine {
     /// Whether the pod must not start yet: this node does not have it, and another node may have

@@ -6,6 +6,7 @@ mod traffic;
 
 use std::{sync::Arc, time::Duration};
 
+use boss_node_services::{Activity, WakeState, events::Severity, intent::Role};
 use boss_proto::{
     hibernation::is_requested,
     ids::Uid,
@@ -19,11 +20,7 @@ use tokio::sync::watch;
 pub(crate) use self::driver::SuspensionEvent;
 use self::driver::{Driver, Mode, SuspensionTarget};
 pub(super) use self::traffic::Traffic;
-use super::{Engine, container::Container, lifecycle::Phase, order::Role, pod::Pod};
-use crate::agent::{
-    activity::{Activity, WakeState},
-    status::events::Severity,
-};
+use super::{Engine, container::Container, lifecycle::Phase, pod::Pod};
 
 /// The engine's state for a pod's suspension. Dropping it stops the driver.
 #[derive(Default)]

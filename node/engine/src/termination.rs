@@ -3,14 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
+use boss_node_runtime as runtime;
+use boss_node_services::{
+    Sandbox,
+    intent::Role,
+    probes::{self, Checks, ProbeTarget},
+};
 use futures_util::future::join_all;
 
-use super::{messages::Progress, order::Role, resources::PodResources, sandbox_tasks::Reply};
-use crate::agent::{
-    probes::{self, Checks, ProbeTarget},
-    sandbox::Sandbox,
-};
-use crate::runtime;
+use super::{messages::Progress, resources::PodResources, sandbox_tasks::Reply};
 
 /// The minimum grace period after the preStop hook, however long the hook took. Matches Kubernetes.
 const GRACE_AFTER_HOOK_MIN: Duration = Duration::from_secs(2);

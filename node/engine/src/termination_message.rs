@@ -7,12 +7,11 @@ use std::{
     path::Path,
 };
 
+use boss_node_services::Sandbox;
 use boss_sandbox::{
     files::{self, Exit},
     logs::reader::LogReader,
 };
-
-use crate::agent::sandbox::Sandbox;
 
 /// These limits match Kubernetes.
 const FILE_BYTES_MAX: u64 = 4_096;
@@ -57,6 +56,7 @@ fn log_tail(mut log: LogReader) -> String {
 mod tests {
     use std::sync::Arc;
 
+    use boss_node_runtime::fake::FakeRuntime;
     use boss_sandbox::{
         SandboxId,
         files::{ExitKind, LogLimits},
@@ -64,7 +64,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
 
     #[test]
     fn the_log_tail_is_used_only_on_failure_and_with_the_fallback_policy() {

@@ -4,7 +4,7 @@
 
 mod measure;
 mod order;
-pub(crate) mod unlinked;
+pub mod unlinked;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -29,28 +29,32 @@ use self::measure::Sizes;
 use crate::pressure::{self, DiskShortage};
 
 /// The advice that ends each error about a full disk.
-pub(crate) const ADVICE: &str = "free some space; `bossctl df` shows what takes it";
+pub const ADVICE: &str = "free some space; `bossctl df` shows what takes it";
 /// Caches give up this much more than a write needs, because most writes are part of a stream.
 const SLACK_BYTES: u64 = 4 << 20;
 
 /// The namespace that data belongs to. Both fields are empty for data of the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Owner {
-    pub(crate) name: String,
-    pub(crate) uid: String,
+pub struct Owner {
+    /// The namespace's name.
+    pub name: String,
+    /// Tells it from an earlier namespace of that name; empty if unknown.
+    pub uid: String,
 }
 
 impl Owner {
-    pub(crate) fn named(namespace: impl Into<String>) -> Self {
+    /// A namespace whose UID is unknown.
+    pub fn named(namespace: impl Into<String>) -> Self {
         Self { name: namespace.into(), uid: String::new() }
     }
 }
 
 /// A file or a directory. It excludes the paths below it that are parts of other items.
-pub(crate) struct Part {
-    pub(crate) path: PathBuf,
+pub struct Part {
+    /// A file or a directory tree.
+    pub path: PathBuf,
     /// The approximate size of a directory that never changes, which is then measured only once.
-    pub(crate) fixed_bytes: Option<u64>,
+    pub fixed_bytes: Option<u64>,
 }
 
 impl From<PathBuf> for Part {
@@ -60,19 +64,20 @@ impl From<PathBuf> for Part {
 }
 
 /// Data that is kept or removed as a whole.
-pub(crate) struct Item {
+pub struct Item {
     owner: Owner,
     kind: DataKind,
     parts: Vec<Part>,
     /// The size of the files that have no name any more, but are still open.
-    pub(crate) unlinked_bytes: u64,
+    pub unlinked_bytes: u64,
     /// The time of last use, in seconds since the Unix epoch.
     last_used_s: u64,
     removal: Option<BoxFuture<'static, ()>>,
 }
 
 impl Item {
-    pub(crate) fn new(
+    /// Creates an item that is not removed to make room.
+    pub fn new(
         owner: Owner,
         kind: DataKind,
         parts: impl IntoIterator<Item = impl Into<Part>>,
@@ -82,7 +87,7 @@ impl Item {
     }
 
     /// Lets the ledger remove a cache or a spare. `removal` must check again that it is unused.
-    pub(crate) fn removable(
+    pub fn removable(
         self,
         last_used_s: u64,
         removal: impl Future<Output = ()> + Send + 'static,
@@ -94,14 +99,15 @@ impl Item {
 
 /// The items that the ledger needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub enum Scope {
+    /// Every item.
     All,
     /// A store may omit the items that cannot be removed.
     Removable,
 }
 
 /// Something that keeps data on the node's disk.
-pub(crate) trait Store: Send + Sync {
+pub trait Store: Send + Sync {
     /// Lists the store's data. A file with several hard links counts for the first item.
     fn items(&self, scope: Scope) -> BoxFuture<'_, Vec<Item>>;
 }
@@ -152,13 +158,14 @@ impl Default for Ledger {
 }
 
 impl Ledger {
-    pub(crate) fn add_store(&self, store: impl Store + 'static) {
+    /// Includes a store's data in the ledger.
+    pub fn add_store(&self, store: impl Store + 'static) {
         lock(&self.0.stores).push(Arc::new(store));
     }
 
     /// Reserves space on the disk of `dir` for a write that cannot be stopped halfway. Nothing is
     /// removed for a write that cannot fit.
-    pub(crate) async fn reserve(&self, dir: &Path, bytes: u64) -> io::Result<Reservation> {
+    pub async fn reserve(&self, dir: &Path, bytes: u64) -> io::Result<Reservation> {
         let disk = Disk::of(dir)?;
         if let Some(reservation) = self.try_reserve(&disk, bytes) {
             return Ok(reservation);
@@ -179,24 +186,24 @@ impl Ledger {
     }
 
     /// Whether `bytes` fit on the disk of `dir` without the removal of anything.
-    pub(crate) fn has_room(&self, dir: &Path, bytes: u64) -> bool {
+    pub fn has_room(&self, dir: &Path, bytes: u64) -> bool {
         Disk::of(dir).is_ok_and(|disk| self.try_reserve(&disk, bytes).is_some())
     }
 
     /// The number of bytes that fit on the disk of `dir` without the removal of anything.
-    pub(crate) fn available_bytes(&self, dir: &Path) -> u64 {
+    pub fn available_bytes(&self, dir: &Path) -> u64 {
         const EXCESSIVE: u64 = 1 << 60;
         let lacking = |disk: Disk<'_>| disk.lacking(EXCESSIVE + self.reserved(disk.device));
         Disk::of(dir).map_or(0, |disk| EXCESSIVE.saturating_sub(lacking(disk)))
     }
 
     /// Makes room for the next `bytes` of a stream, which must ask again before it writes more.
-    pub(crate) async fn ensure(&self, dir: &Path, bytes: u64) -> io::Result<()> {
+    pub async fn ensure(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         self.reserve(dir, bytes).await.map(drop)
     }
 
     /// Like [`Self::ensure`], for a thread that may block.
-    pub(crate) fn ensure_blocking(&self, dir: &Path, bytes: usize) -> io::Result<()> {
+    pub fn ensure_blocking(&self, dir: &Path, bytes: usize) -> io::Result<()> {
         match (self.try_reserve(&Disk::of(dir)?, bytes as u64), &self.0.runtime) {
             (Some(_), _) => Ok(()),
             (None, Some(runtime)) => runtime.block_on(Box::pin(self.ensure(dir, bytes as u64))),
@@ -205,20 +212,20 @@ impl Ledger {
     }
 
     /// Returns what the writer of a snapshot's files asks for room in `dir`.
-    pub(crate) fn room_in(&self, dir: &Path) -> boss_chunks::Room {
+    pub fn room_in(&self, dir: &Path) -> boss_chunks::Room {
         let (ledger, dir) = (self.clone(), dir.to_owned());
         Box::new(move |bytes| ledger.ensure_blocking(&dir, bytes))
     }
 
     /// Removes caches and spares from the disk of `dir` until `is_enough`, or until none is left.
-    pub(crate) async fn free_until(&self, dir: &Path, is_enough: impl Fn() -> bool) {
+    pub async fn free_until(&self, dir: &Path, is_enough: impl Fn() -> bool) {
         let Ok(disk) = Disk::of(dir) else { return };
         let _making_room = self.0.making_room.lock().await;
         remove(self.removable(disk.device).await, |_| is_enough()).await;
     }
 
     /// Measures the disk of the state directory, to which `dir` must belong.
-    pub(crate) fn shortage(&self, dir: &Path) -> Option<DiskShortage> {
+    pub fn shortage(&self, dir: &Path) -> Option<DiskShortage> {
         let was_short = self.0.is_under_pressure.load(Ordering::Relaxed);
         let shortage = pressure::disk_shortage(dir, was_short);
         self.0.is_under_pressure.store(shortage.is_some(), Ordering::Relaxed);
@@ -226,12 +233,12 @@ impl Ledger {
     }
 
     /// Whether a write that has reserved space on the disk of `dir` is in progress.
-    pub(crate) fn is_writing(&self, dir: &Path) -> bool {
+    pub fn is_writing(&self, dir: &Path) -> bool {
         Disk::of(dir).is_ok_and(|disk| self.reserved(disk.device) > 0)
     }
 
     /// Measures everything that the node stores. What no store lists in `state_dir` is the agent's.
-    pub(crate) async fn report(&self, state_dir: &Path) -> io::Result<v1::DiskUsageReport> {
+    pub async fn report(&self, state_dir: &Path) -> io::Result<v1::DiskUsageReport> {
         let mut sizes = Arc::clone(&self.0.sizes).lock_owned().await;
         let mut items = self.items(Scope::All).await;
         items.push(Item::new(Owner::default(), DataKind::Agent, [state_dir.to_owned()]));
@@ -314,7 +321,7 @@ impl<'a> Disk<'a> {
 }
 
 /// Whether the path exists and is on a tmpfs.
-pub(crate) fn is_tmpfs(path: &Path) -> bool {
+pub fn is_tmpfs(path: &Path) -> bool {
     statfs::statfs(path).is_ok_and(|stats| stats.filesystem_type() == statfs::TMPFS_MAGIC)
 }
 

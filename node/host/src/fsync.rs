@@ -15,12 +15,12 @@ use rustix::fs::{Mode, OFlags, open, syncfs};
 
 /// Syncs `root`, what is below it, and its entry in its parent. A missing `root` is ignored.
 /// Blocks.
-pub(crate) fn sync_tree(root: &Path) -> io::Result<()> {
+pub fn sync_tree(root: &Path) -> io::Result<()> {
     sync_changed_since(root, i64::MIN)
 }
 
 /// Like [`sync_tree`], but skips what has not changed since this Unix time in seconds.
-pub(crate) fn sync_changed_since(root: &Path, since: i64) -> io::Result<()> {
+pub fn sync_changed_since(root: &Path, since: i64) -> io::Result<()> {
     let parent = match File::open(root.parent().unwrap_or(root)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
@@ -44,7 +44,7 @@ pub(crate) fn sync_changed_since(root: &Path, since: i64) -> io::Result<()> {
 }
 
 /// Starts writing the dirty pages below `root`, so that a later sync has less to wait for. Blocks.
-pub(crate) fn start_tree_writeback(root: &Path) {
+pub fn start_tree_writeback(root: &Path) {
     // The sync reports errors.
     let _ = walk(root, i64::MIN, start_writeback);
 }

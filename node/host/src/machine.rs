@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket},
     path::Path,
 };
 
@@ -89,10 +89,10 @@ pub fn source_address_for<'a>(servers: impl IntoIterator<Item = &'a str>) -> Opt
 /// server's machine, where its name often resolves to loopback, it is the address of the default
 /// route's link. Blocks while names are resolved.
 #[must_use]
-pub fn node_address(servers: &[&str]) -> Option<IpAddr> {
+pub fn node_address(servers: &[&str], uplink_address: fn() -> Option<Ipv4Addr>) -> Option<IpAddr> {
     let sources =
         servers.iter().filter_map(|server| Some((*server, source_address_for([*server])?)));
-    choose_address(sources, || crate::network::uplink_address().map(IpAddr::from))
+    choose_address(sources, || uplink_address().map(IpAddr::from))
 }
 
 fn choose_address<'a>(

@@ -6,7 +6,7 @@ use boss_proto::{intent::Pressure, v1::Condition};
 use boss_sandbox::cgroup::Layout;
 use pbjson_types::Timestamp;
 
-use crate::host::meminfo_bytes;
+use crate::machine::meminfo_bytes;
 
 /// The pressure threshold of a resource is its total divided by this, capped by the limits below.
 const THRESHOLD_DIVISOR: u64 = 20;
@@ -90,7 +90,7 @@ pub enum DiskShortage {
 
 /// The shortage of the disk of `state_dir`, by the same thresholds as the condition DiskPressure.
 #[must_use]
-pub fn disk_shortage(state_dir: &Path, was_short: bool) -> Option<DiskShortage> {
+pub(crate) fn disk_shortage(state_dir: &Path, was_short: bool) -> Option<DiskShortage> {
     let (space, inodes) = disk(state_dir)?;
     if space.is_short(was_short) {
         return Some(DiskShortage::Bytes { threshold: space.threshold() });
@@ -137,7 +137,7 @@ fn disk(state_dir: &Path) -> Option<(Availability, Availability)> {
 }
 
 /// The memory that the host can give out without swapping.
-pub(crate) fn host_memory_available() -> Option<u64> {
+pub fn host_memory_available() -> Option<u64> {
     Some(memory()?.free)
 }
 

@@ -9,7 +9,7 @@ mod image;
 mod memory;
 mod pod_records;
 mod removal;
-pub(crate) mod snapshots;
+pub mod snapshots;
 mod store;
 mod usage;
 
@@ -32,14 +32,16 @@ pub use host_path::{Kind, UnknownType};
 pub use store::{ClaimStore, Entry, Record, uid_of as claim_uid};
 pub use usage::SizeLimitExceeded;
 
-pub(crate) use image::ImageVolume;
-pub(crate) use removal::{make_accessible, remove_contents};
+pub use image::ImageVolume;
+pub use removal::{make_accessible, remove_contents};
 
 use crate::disk::Ledger;
 use memory::Memory;
 use pod_records::PodRecords;
 use snapshots::SnapshotStore;
 
+/// The data of pod volumes, in the state directory.
+pub const VOLUMES_DIR: &str = "volumes";
 /// The directory of claims, next to the directory of volumes.
 const CLAIMS: &str = "claims";
 /// The directory of StorageSnapshots, next to the directory of volumes.
@@ -52,7 +54,7 @@ const CLAIM_STAGING: &str = "staging.d";
 
 /// Precedes the name of a volume in memory whose files came with a stopped pod. They wait among the
 /// pod's volumes on disk until it starts. No volume or container has an underscore in its name.
-pub(crate) const MOVED_MEMORY_PREFIX: &str = "memory_";
+pub const MOVED_MEMORY_PREFIX: &str = "memory_";
 
 /// The content of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -258,22 +260,22 @@ impl Volumes {
     }
 
     /// Releases the claims of a pod that no longer runs. Blocks.
-    pub(crate) fn release_claims(&self, pod: &Uid) -> io::Result<()> {
+    pub fn release_claims(&self, pod: &Uid) -> io::Result<()> {
         claimed::release(self.0.claims.root(), |other| other != pod)
     }
 
     /// The directory that holds the volumes, the claims and the snapshots.
-    pub(crate) fn state_dir(&self) -> &Path {
+    pub fn state_dir(&self) -> &Path {
         self.0.disk.parent().unwrap_or(&self.0.disk)
     }
 
     /// The directory of a pod's volumes on disk.
-    pub(crate) fn pod_directory(&self, pod: &Uid) -> PathBuf {
+    pub fn pod_directory(&self, pod: &Uid) -> PathBuf {
         self.0.disk.join(pod.as_str())
     }
 
     /// The pod's emptyDir volumes in memory, each with its name in a move. Blocks.
-    pub(crate) fn memory_roots(&self, pod: &Uid) -> Vec<(String, PathBuf)> {
+    pub fn memory_roots(&self, pod: &Uid) -> Vec<(String, PathBuf)> {
         let of_pod = |root: PathBuf| {
             let dir = root.join(pod.as_str());
             let names = removal::entries(&dir).unwrap_or_default().into_iter();
@@ -285,7 +287,7 @@ impl Volumes {
     }
 
     /// The records of pods that a backup may not know.
-    pub(crate) fn pod_records(&self) -> &PodRecords {
+    pub fn pod_records(&self) -> &PodRecords {
         &self.0.pod_records
     }
 
@@ -296,7 +298,7 @@ impl Volumes {
     }
 
     /// The StorageSnapshots on this node.
-    pub(crate) fn snapshots(&self) -> &SnapshotStore {
+    pub fn snapshots(&self) -> &SnapshotStore {
         &self.0.snapshots
     }
 

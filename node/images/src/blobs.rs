@@ -19,23 +19,13 @@ use super::{
 /// so its replacement needs another one.
 const PRIVATE_NAME_COUNT: u8 = 4;
 
-/// A plain file in the store, which is kept while this value lives. It must never be written.
-#[derive(Debug)]
-pub struct Blob {
-    /// The digest of the file's contents.
-    pub digest: Digest,
-    /// The path of the file.
-    pub path: PathBuf,
-    _used: UseGuard,
-}
-
 /// A stored layer or file, which is kept while this value lives.
 #[derive(Debug)]
 pub(super) struct LocatedBlob {
     /// Its name in the store.
     pub(super) name: Digest,
     pub(super) archive: Archive,
-    pub(super) used: UseGuard,
+    pub(super) _used: UseGuard,
 }
 
 impl LocatedBlob {
@@ -50,37 +40,10 @@ impl LocatedBlob {
 }
 
 impl Images {
-    /// Returns a path at which to create a file for [`Images::add_blob`]. The next agent removes
-    /// any leftovers.
+    /// Returns a path at which to create a file for the store. The next agent removes any leftovers.
     #[must_use]
-    pub fn staging_path(&self) -> PathBuf {
+    pub(crate) fn staging_path(&self) -> PathBuf {
         self.layers().staging_path()
-    }
-
-    /// Moves a file into the store, under its SHA-256.
-    pub async fn add_blob(&self, staged: PathBuf) -> Result<Blob, Error> {
-        let store = self.clone();
-        let add = move || {
-            let staging = store.layers().stage_file()?;
-            staging.take_file(&staged)?;
-            let archive = staging.seal()?;
-            let name = public_name(&archive.digest, true);
-            let used = store.uses().acquire([name.clone()]);
-            store.layers().commit_staged(&name, &staging)?;
-            Ok(Blob { digest: archive.digest, path: store.layers().file(&name), _used: used })
-        };
-        let blob = self.run_blocking("blob-add", add).await?;
-        self.spawn_sync();
-        Ok(blob)
-    }
-
-    /// Returns a file stored by [`Images::add_blob`], unless it has been removed since. Never
-    /// returns a file of a snapshot.
-    #[must_use]
-    pub fn blob(&self, digest: &Digest) -> Option<Blob> {
-        let LocatedBlob { name, used, .. } =
-            self.find_named(public_name(digest, true), digest, true)?;
-        Some(Blob { digest: digest.clone(), path: self.layers().file(&name), _used: used })
     }
 
     /// Finds an intact copy under any name. Only for digests that come from the servers or from a
@@ -127,7 +90,7 @@ impl Images {
         }
         let (name, used) = self.reserve_name(&archive.digest, archive.is_file, false)?;
         self.layers().commit_staged(&name, staged)?;
-        Ok(LocatedBlob { name, archive, used })
+        Ok(LocatedBlob { name, archive, _used: used })
     }
 
     /// Returns a layer in a form that other nodes can verify. A layer without an archive record is
@@ -162,11 +125,8 @@ impl Images {
         // Mark it as in use before checking, so that no removal can intervene.
         let used = self.uses().acquire([name.clone()]);
         let archive = self.layers().archive(&name)?;
-        (archive.digest == *digest && archive.is_file == is_file).then_some(LocatedBlob {
-            name,
-            archive,
-            used,
-        })
+        let is_match = archive.digest == *digest && archive.is_file == is_file;
+        is_match.then_some(LocatedBlob { name, archive, _used: used })
     }
 
     fn private_names(&self, digest: &Digest, is_file: bool) -> Vec<Digest> {

@@ -25,7 +25,7 @@ use boss_dockerfile::Operation;
 use boss_proto::v1;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::storage::{Area, children};
+pub use self::storage::{Area, children};
 use self::{extract::TempFiles, tree::Tree};
 use super::{
     Error, ImageConfig, ImageGuard, Images, blobs::LocatedBlob, capture::config_json,
@@ -34,34 +34,43 @@ use super::{
 
 /// A step without a sandbox.
 #[derive(Default)]
-pub(crate) struct Step {
-    pub(crate) snapshot_uid: String,
+pub struct Step {
+    /// The snapshot that the step produces.
+    pub snapshot_uid: String,
     /// `None` for an empty file system.
-    pub(crate) parent: Option<ImageGuard>,
+    pub parent: Option<ImageGuard>,
     /// A `COPY`, `ADD` or `WORKDIR`; `None` adds no layer.
-    pub(crate) operation: Option<Operation>,
-    pub(crate) source: CopyFrom,
+    pub operation: Option<Operation>,
+    /// Where the step copies files from.
+    pub source: CopyFrom,
     /// The writable layer of the exited sandbox that has downloaded the URLs.
-    pub(crate) downloads: Option<PathBuf>,
-    pub(crate) config: ImageConfig,
-    pub(crate) bytes_max: Option<u64>,
+    pub downloads: Option<PathBuf>,
+    /// The resulting image's configuration.
+    pub config: ImageConfig,
+    /// The size limit of the step's layer.
+    pub bytes_max: Option<u64>,
 }
 
 /// The file system that a step copies from.
 #[derive(Default)]
-pub(crate) enum CopyFrom {
+pub enum CopyFrom {
+    /// No files.
     #[default]
     Scratch,
+    /// An uploaded build context.
     Context {
+        /// The namespace that uploaded it.
         namespace: String,
+        /// The digest of its manifest.
         manifest: String,
     },
+    /// An image or an earlier stage.
     Image(Box<ImageGuard>),
 }
 
 impl Images {
     /// Runs a step and stores its snapshot, without syncing it. Dropping the future cancels it.
-    pub(crate) async fn build_step(&self, step: Step) -> Result<v1::ImageContent, Error> {
+    pub async fn build_step(&self, step: Step) -> Result<v1::ImageContent, Error> {
         let _permit = self.unpacking().await?;
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();
@@ -71,7 +80,7 @@ impl Images {
 
     /// Copies `source` of an image into the new directory `dir`, for a bind mount. Returns the path
     /// of the copy, which is never a symbolic link.
-    pub(crate) async fn copy_for_mount(
+    pub async fn copy_for_mount(
         &self,
         image: Option<ImageGuard>,
         source: PathBuf,
@@ -93,11 +102,7 @@ impl Images {
     }
 
     /// Unpacks the layer that a microVM has exported below `dir`, and returns the root of its files.
-    pub(crate) async fn unpack_export(
-        &self,
-        archive: File,
-        dir: PathBuf,
-    ) -> Result<PathBuf, Error> {
+    pub async fn unpack_export(&self, archive: File, dir: PathBuf) -> Result<PathBuf, Error> {
         let _permit = self.unpacking().await?;
         let store = self.clone();
         let dir = dir.join(format!("{:016x}", rand::random::<u64>()));
@@ -106,7 +111,7 @@ impl Images {
     }
 
     /// Runs blocking work whose errors are meant for the user of a build.
-    pub(crate) async fn run_build_task<T: Send + 'static>(
+    pub async fn run_build_task<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
@@ -207,13 +212,13 @@ impl Images {
 }
 
 /// This node's architecture, as OCI images name it.
-pub(crate) fn architecture() -> String {
+pub fn architecture() -> String {
     Platform::host().architecture
 }
 
 /// The files and directories that a runtime creates in order to mount at `targets`, relative to the
 /// root.
-pub(crate) fn mount_points(layers: &[PathBuf], targets: &[PathBuf]) -> BTreeSet<PathBuf> {
+pub fn mount_points(layers: &[PathBuf], targets: &[PathBuf]) -> BTreeSet<PathBuf> {
     let image = Tree::from_layers(layers);
     let mut created = BTreeSet::new();
     for target in targets.iter().filter_map(|target| image.resolve(target).ok()) {

@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_node_host::disk::Reservation;
 use boss_proto::{
     quantity::Bytes,
     snapshots::{self, LAYERS_MAX},
@@ -23,7 +24,6 @@ use super::{
     platform::Platform,
     snapshots::snapshot_digest,
 };
-use crate::disk::Reservation;
 
 /// A snapshot in progress. Its files are removed unless it is completed.
 pub struct Capture {
@@ -35,27 +35,29 @@ pub struct Capture {
     layers: Vec<Staged>,
     /// The staged files, with their names in the snapshot.
     files: Vec<(String, PathBuf)>,
-    stored: Vec<(String, Digest)>,
     version: String,
     cpu_features: Vec<String>,
     cancelled: CancellationToken,
     /// Set for a build step.
     mount_points: Option<BTreeSet<PathBuf>>,
     /// The open files whose inode numbers the saved processes rely on.
-    pub(crate) inodes_in_use: Option<String>,
+    pub inodes_in_use: Option<String>,
 }
 
 /// The source of a snapshot.
-pub(crate) struct Origin {
-    pub(crate) snapshot_uid: String,
-    pub(crate) provider: String,
+pub struct Origin {
+    /// The UID of the Snapshot object.
+    pub snapshot_uid: String,
+    /// The provider that ran the sandbox.
+    pub provider: String,
     /// The image name, as written in the pod.
-    pub(crate) image_name: String,
-    pub(crate) image: Digest,
+    pub image_name: String,
+    /// The digest of the sandbox's image.
+    pub image: Digest,
     /// The container, whose command and variables override the image's.
-    pub(crate) container: v1::Container,
+    pub container: v1::Container,
     /// The names of the variables that the container got from Secrets and ConfigMaps.
-    pub(crate) start_time_variables: Vec<String>,
+    pub start_time_variables: Vec<String>,
 }
 
 impl Capture {
@@ -68,14 +70,8 @@ impl Capture {
     }
 
     /// Whether the provider has saved files beside the layer, which hold the sandbox's memory.
-    pub(crate) fn has_memory(&self) -> bool {
+    pub fn has_memory(&self) -> bool {
         !self.files.is_empty()
-    }
-
-    /// Includes a file that is already in the store: a blob, or a file of the snapshot that the
-    /// sandbox was restored from.
-    pub fn add_stored(&mut self, name: &str, digest: Digest) {
-        self.stored.push((name.to_owned(), digest));
     }
 
     /// Copies the upper directory of an overlay as a layer above the image's. `root_host_uid` is the
@@ -114,7 +110,7 @@ impl Capture {
     }
 
     /// Makes this the result of a build step. Its layer leaves out the mount points that are empty.
-    pub(crate) fn set_build_step(&mut self, mount_points: BTreeSet<PathBuf>) {
+    pub fn set_build_step(&mut self, mount_points: BTreeSet<PathBuf>) {
         self.mount_points = Some(mount_points);
     }
 
@@ -126,7 +122,7 @@ impl Capture {
     }
 
     /// Cancelling this token aborts the copy of a layer, and keeps the snapshot from being stored.
-    pub(crate) fn cancellation(&self) -> CancellationToken {
+    pub fn cancellation(&self) -> CancellationToken {
         self.cancelled.clone()
     }
 
@@ -138,7 +134,7 @@ impl Capture {
     }
 
     /// Stores the snapshot. It is not synced to disk yet.
-    pub(crate) async fn complete(self, origin: Origin) -> Result<v1::ImageContent, Error> {
+    pub async fn complete(self, origin: Origin) -> Result<v1::ImageContent, Error> {
         if self.cancelled.is_cancelled() {
             return Err(cancelled_error());
         }
@@ -197,13 +193,6 @@ impl Capture {
             content.files.push(file.to_proto(name, false));
             blobs.push(file);
         }
-        for (name, digest) in &self.stored {
-            let file = store.locate(digest, true).ok_or_else(|| {
-                Error::Snapshot(format!("the node no longer has an intact copy of the file {name}"))
-            })?;
-            content.files.push(file.to_proto(name, store.blob(digest).is_some()));
-            blobs.push(file);
-        }
         Ok(())
     }
 
@@ -237,11 +226,7 @@ impl Drop for Capture {
 
 impl Images {
     /// Begins a snapshot of about `bytes`. Fails immediately if the disk lacks the space.
-    pub(crate) async fn begin_capture(
-        &self,
-        bytes: u64,
-        quota: Option<u64>,
-    ) -> Result<Capture, Error> {
+    pub async fn begin_capture(&self, bytes: u64, quota: Option<u64>) -> Result<Capture, Error> {
         self.make_room(bytes).await?;
         Ok(Capture {
             store: self.clone(),
@@ -249,7 +234,6 @@ impl Images {
             estimate: bytes,
             layers: Vec::new(),
             files: Vec::new(),
-            stored: Vec::new(),
             version: String::new(),
             cpu_features: Vec::new(),
             cancelled: CancellationToken::new(),

@@ -37,7 +37,7 @@ impl Images {
     }
 
     /// Fetches the image with this name and digest from the nodes that have it.
-    pub(crate) async fn fetch_copy(
+    pub async fn fetch_copy(
         &self,
         name: &Reference,
         resolved: &v1::ResolvedImage,

@@ -9,7 +9,7 @@ use super::Error;
 
 /// The SHA-256 of these bytes.
 #[must_use]
-pub(crate) fn compute(bytes: &[u8]) -> Digest {
+pub fn compute(bytes: &[u8]) -> Digest {
     from_hash("sha256", ring::digest::digest(&SHA256, bytes).as_ref())
 }
 

@@ -81,7 +81,7 @@ pub enum Error {
         found: Digest,
     },
     /// The disk is full.
-    #[error("the disk of {} is full: {}", .0.display(), crate::disk::ADVICE)]
+    #[error("the disk of {} is full: {}", .0.display(), boss_node_host::disk::ADVICE)]
     DiskFull(PathBuf),
     /// The unpacked image exceeds the size limit.
     #[error(

@@ -6,9 +6,8 @@ use std::{
     path::Path,
 };
 
+use boss_node_host::disk::Ledger;
 use tokio_util::sync::CancellationToken;
-
-use crate::disk::Ledger;
 
 /// The ledger is asked each time that this much has been read.
 const CHECK_INTERVAL_BYTES: usize = 256 * 1024;

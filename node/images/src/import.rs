@@ -50,11 +50,6 @@ impl Images {
         imported
     }
 
-    /// Imports all images for this machine from a directory with an OCI layout.
-    pub async fn import_dir(&self, dir: &Path, names: &[Reference]) -> Result<Vec<Image>, Error> {
-        self.import_files(Files::Directory(dir.to_owned()), names).await
-    }
-
     async fn import_files(&self, files: Files, names: &[Reference]) -> Result<Vec<Image>, Error> {
         let files = Arc::new(files);
         let source = files.clone();
@@ -129,7 +124,7 @@ fn extract_files(
     source: impl Read,
     dir: &Path,
     bytes_max: u64,
-    ledger: &crate::disk::Ledger,
+    ledger: &boss_node_host::disk::Ledger,
 ) -> Result<Files, Error> {
     fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
     let mut files = BTreeMap::new();
@@ -170,7 +165,7 @@ fn extract_files(
             files.insert(name.clone(), path);
         }
     }
-    Ok(Files::Extracted(files))
+    Ok(Files(files))
 }
 
 /// Resolves a link. Legacy Docker archives store a layer that two images share as a link.

@@ -20,6 +20,7 @@ use std::{
 
 use boss_chunks::BlobId;
 use boss_client::Client;
+use boss_node_host::volumes::{Volumes, snapshots::SnapshotStore};
 use boss_proto::{
     image_indexes::Origin,
     v1::{self, image_index_request::Action},
@@ -27,10 +28,9 @@ use boss_proto::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub(crate) use self::original::Originals;
+pub use self::original::{Copies, Originals};
 pub(super) use self::{first_use::FirstUse, remote::Remote};
 use super::{Digest, Error, Images, lazy::lock, pinned::SERVER_TIMEOUT};
-use crate::volumes::{Volumes, snapshots::SnapshotStore};
 
 /// An image whose content can be loaded on demand. It is stored in the image's record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -70,12 +70,15 @@ pub(super) struct IndexedLayer {
 }
 
 /// What the store needs to share images with the cluster.
-pub(crate) struct ClusterDeps {
-    pub(crate) client: Client,
-    pub(crate) volumes: Volumes,
+pub struct ClusterDeps {
+    /// A client with the node's identity.
+    pub client: Client,
+    /// Holds the node's storage snapshots.
+    pub volumes: Volumes,
     /// The address at which other nodes reach this one.
-    pub(crate) address: watch::Receiver<Option<IpAddr>>,
-    pub(crate) originals: Box<dyn Originals>,
+    pub address: watch::Receiver<Option<IpAddr>>,
+    /// Fetches what has no index.
+    pub originals: Box<dyn Originals>,
 }
 
 /// The state of a store that is part of a cluster.
@@ -122,7 +125,7 @@ impl Subject {
 
 impl Images {
     /// Lets the store index images for other nodes, and load theirs.
-    pub(crate) fn join_cluster(&self, deps: ClusterDeps) {
+    pub fn join_cluster(&self, deps: ClusterDeps) {
         let dir = self.settings().dir.join("packs");
         self.0.cluster.get_or_init(|| {
             Arc::new(Cluster {

@@ -2,16 +2,16 @@
 
 use std::{cmp::Reverse, collections::HashSet};
 
+use boss_node_host::disk::{Item, Owner, Scope, Store};
 use boss_proto::{disk::DataKind, v1::SnapshotReview};
 use futures_util::future::BoxFuture;
 
 use super::{Digest, Images, index::Record, pinned::SERVER_TIMEOUT};
-use crate::disk::{Item, Owner, Scope, Store};
 
 /// The result of a build step is the input of the next one, which may not have started yet.
 const BUILD_STEP_IDLE_S: u64 = 60;
 /// The maximum number of uids in one review.
-pub(crate) const REVIEW_UIDS_MAX: usize = 2_000;
+pub const REVIEW_UIDS_MAX: usize = 2_000;
 
 /// What the ledger needs of a record.
 struct Entry {

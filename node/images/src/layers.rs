@@ -20,6 +20,7 @@ use std::{
 };
 
 use boss_base::files::{PRIVATE, create_private_directory, write_atomic};
+use boss_node_host::disk::{Ledger, Part};
 use boss_sandbox::proc_stat::boot_id;
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,6 @@ use super::{
     },
     uses::{UseGuard, Uses},
 };
-use crate::disk::{Ledger, Part};
 
 const IMPLICIT: &str = "implicit";
 
@@ -250,7 +250,7 @@ impl Layers {
             let layer = self.layers_dir().join(name.split('.').next().unwrap_or_default());
             // A layer that is not in place yet keeps its marker.
             if layer.exists() && !name.starts_with('.') {
-                crate::fsync::sync_tree(&layer)?;
+                boss_node_host::fsync::sync_tree(&layer)?;
                 remove_if_exists(&marker)?;
             }
         }

@@ -1,11 +1,10 @@
-//! Reads the images in an archive or a directory, in OCI layout or the format of `docker save`. It
-//! unpacks no layers.
+//! Reads the images in an archive, in OCI layout or the format of `docker save`. It unpacks no layers.
 
 use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Read},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use super::{
@@ -23,13 +22,9 @@ const NESTING_MAX: usize = 4;
 const NAME_ANNOTATIONS: [&str; 2] =
     ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
 
-/// The location of a layout's files.
-pub(super) enum Files {
-    /// A directory that holds the files under their own names.
-    Directory(PathBuf),
-    /// Files extracted under generated names, because the names in an archive are untrusted.
-    Extracted(BTreeMap<PathBuf, PathBuf>),
-}
+/// A layout's files by their names in the archive. They are extracted under generated names, because
+/// those in an archive are untrusted.
+pub(super) struct Files(pub(super) BTreeMap<PathBuf, PathBuf>);
 
 /// One image in a layout.
 #[derive(Debug)]
@@ -68,26 +63,13 @@ impl Files {
 
     /// Opens one file. A missing file means that the archive is malformed.
     pub(super) fn open(&self, name: &str) -> Result<File, Error> {
-        let path = self.path(name);
+        let path = self.0.get(Path::new(name));
         let opened = path.ok_or(io::ErrorKind::NotFound.into()).and_then(File::open);
         opened.map_err(|error| Error::malformed("the archive", format!("its file {name}: {error}")))
     }
 
-    fn path(&self, name: &str) -> Option<PathBuf> {
-        match self {
-            // Names may come from manifests, and must not lead outside the directory.
-            Self::Directory(_)
-                if name.split('/').any(|part| part == "..") || name.starts_with('/') =>
-            {
-                None
-            }
-            Self::Directory(dir) => Some(dir.join(name)),
-            Self::Extracted(extracted) => extracted.get(std::path::Path::new(name)).cloned(),
-        }
-    }
-
     fn contains(&self, name: &str) -> bool {
-        self.path(name).is_some_and(|path| path.exists())
+        self.0.get(Path::new(name)).is_some_and(|path| path.exists())
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, Error> {

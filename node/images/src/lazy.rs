@@ -19,7 +19,7 @@ use boss_imagefs::{Cache, Device, Session, Tree};
 use futures_util::future::{try_join, try_join_all};
 use tokio::{runtime::Handle, sync::mpsc};
 
-pub(crate) use self::misses::ReadFailure;
+pub use self::misses::ReadFailure;
 pub(super) use self::misses::Readahead;
 use super::{
     Digest, Error, Image, ImageGuard, Images,
@@ -89,7 +89,7 @@ impl Images {
     }
 
     /// The reason why this node pulls whole layers, unless it is configured to.
-    pub(crate) fn lazy_loading_problem(&self) -> Option<String> {
+    pub fn lazy_loading_problem(&self) -> Option<String> {
         if self.can_load_lazily() {
             return lock(&self.lazy().mount_error).clone();
         }
@@ -281,7 +281,7 @@ impl Images {
     }
 
     /// Stops the file server when the agent exits, unless sandboxes still need it. Blocks.
-    pub(crate) fn stop_file_server(&self, are_sandboxes_stopped: bool) {
+    pub fn stop_file_server(&self, are_sandboxes_stopped: bool) {
         let Some(session) = lock(&self.lazy().session).clone() else { return };
         if are_sandboxes_stopped
             || self.lazy().active().iter().all(|(layer, _)| self.unmount(layer))

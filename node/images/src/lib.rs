@@ -1,5 +1,11 @@
 //! The node's image store. Images are pulled or imported, verified, unpacked once, shared by all
 //! containers, and kept while in use. Containers mount the directories in [`Image::layers`].
+//!
+//! The store must not know providers, pod networks or the engine.
+
+// Proving that the futures of image builds are `Send` exceeds the default limit.
+#![recursion_limit = "256"]
+#![warn(missing_docs)]
 
 mod abandoned;
 mod blobs;
@@ -22,10 +28,11 @@ mod oci_config;
 mod orphans;
 mod pinned;
 mod platform;
-pub mod preload;
+mod preload;
 mod progress;
 mod pull;
 mod push;
+pub mod redirect;
 mod registries;
 mod registry;
 mod removal;
@@ -48,28 +55,26 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_guest::pack;
+use boss_node_host::disk::Ledger;
+use boss_proto::{image::Login, quantity::Bytes, v1::NodeImage};
 use hyper_util::client::proxy::matcher::Matcher;
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};
 
 pub use boss_dockerfile::StoredConfig as ImageConfig;
-pub use boss_proto::image::{Credentials, Digest, Login, Reference};
+pub use boss_proto::image::{Credentials, Digest, Reference};
 
 pub use self::{
-    blobs::Blob,
-    capture::Capture,
+    capture::{Capture, Origin},
+    digest::compute as snapshot_digest,
     error::Error,
+    indexed::{ClusterDeps, Copies, Originals},
+    inventory::REVIEW_UIDS_MAX,
+    lazy::ReadFailure,
     progress::{Progress, ProgressSnapshot},
     pull::PullPolicy,
     registries::{Registries, Registry},
     removal::{Removed, Watermarks},
-    snapshots::{SavedState, StoredFile},
-};
-pub(crate) use self::{
-    capture::Origin,
-    digest::compute as snapshot_digest,
-    indexed::{ClusterDeps, Originals},
-    inventory::REVIEW_UIDS_MAX,
-    lazy::ReadFailure,
+    snapshots::SavedState,
     transfer::{Incoming, Peers, check_architecture, host_architecture},
     uses::UseGuard,
 };
@@ -81,17 +86,9 @@ use self::{
     registry::Clients,
     uses::Uses,
 };
-use crate::disk::Ledger;
 
 /// A subscriber that lags further behind garbage collection misses the oldest removals.
 const UNREPORTED_REMOVALS_MAX: usize = 256;
-
-/// Returns a directory as a tar archive, with owners, links and extended attributes.
-pub(crate) fn tar_directory(
-    directory: &std::path::Path,
-) -> std::io::Result<impl std::io::Read + Send + use<>> {
-    pack::Pack::open(directory, pack::Owners::Host)
-}
 
 /// An unpacked image on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +110,19 @@ pub struct Image {
     pub is_imported: bool,
     /// The files that a snapshot has in addition to its layers, if any.
     pub saved: Option<SavedState>,
+}
+
+impl Image {
+    /// Describes the image as the API lists it.
+    #[must_use]
+    pub fn to_proto(&self) -> NodeImage {
+        NodeImage {
+            names: self.names.clone(),
+            digest: self.digest.to_string(),
+            size: Bytes(self.size_bytes).to_string(),
+            imported: self.is_imported,
+        }
+    }
 }
 
 /// The store's options from the node configuration.
@@ -302,13 +312,13 @@ impl Images {
     }
 
     /// Protects unpacked layers by their directories, as in [`Image::layers`].
-    pub(crate) fn hold_layers(&self, dirs: &[PathBuf]) -> UseGuard {
+    pub fn hold_layers(&self, dirs: &[PathBuf]) -> UseGuard {
         let name = |dir: &PathBuf| digest::from_file_name(dir.parent()?.file_name()?.to_str()?);
         self.uses().acquire(dirs.iter().filter_map(name))
     }
 
     /// Protects all layers that the node has now.
-    pub(crate) fn hold_all_layers(&self) -> UseGuard {
+    pub fn hold_all_layers(&self) -> UseGuard {
         self.uses().acquire(self.layers().names())
     }
 
@@ -483,7 +493,8 @@ impl Images {
         &self.0.uses
     }
 
-    pub(crate) fn ledger(&self) -> &Ledger {
+    /// The ledger that the store asks for room.
+    pub fn ledger(&self) -> &Ledger {
         &self.0.settings.ledger
     }
 
@@ -496,11 +507,12 @@ impl Images {
     }
 
     /// The current time by the store's clock, for readiness timestamps.
-    pub(crate) fn now_us(&self) -> u64 {
+    pub fn now_us(&self) -> u64 {
         self.0.settings.clock.unix_millis() * 1_000
     }
 
-    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
+    /// The clock by which the store records uses.
+    pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.0.settings.clock)
     }
 

@@ -15,7 +15,7 @@ impl Record {
 
 impl Images {
     /// The orphans, as images.
-    pub(crate) fn orphans(&self) -> Vec<Image> {
+    pub fn orphans(&self) -> Vec<Image> {
         let named = |record: &Record| {
             Some(Image { names: vec![record.orphan_name()?], ..self.image(record) })
         };
@@ -24,7 +24,7 @@ impl Images {
 
     /// Records the cluster's incarnation. If it has changed, as after a restore, all snapshots
     /// become orphans until they are passed to [`Images::confirm_snapshots`].
-    pub(crate) async fn enter_incarnation(&self, incarnation: Incarnation) -> Result<(), Error> {
+    pub async fn enter_incarnation(&self, incarnation: Incarnation) -> Result<(), Error> {
         if self.index().incarnation == incarnation.0 {
             return Ok(());
         }
@@ -44,7 +44,7 @@ impl Images {
     }
 
     /// Clears the orphan flag of the snapshots with these uids, which the cluster knows.
-    pub(crate) async fn confirm_snapshots(&self, uids: Vec<String>) -> Result<(), Error> {
+    pub async fn confirm_snapshots(&self, uids: Vec<String>) -> Result<(), Error> {
         if !self.index().all().any(|record| record.orphan_name().is_some()) {
             return Ok(());
         }

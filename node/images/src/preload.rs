@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 use super::Images;
 
 /// The name of the preload directory, inside the store's directory.
-pub const DIRECTORY: &str = "preload";
+pub(crate) const DIRECTORY: &str = "preload";
 
 impl Images {
     /// Imports all preload archives. An invalid one is logged and left in place.

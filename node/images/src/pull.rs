@@ -5,7 +5,7 @@ use std::{collections::HashMap, future::Future, pin::Pin, sync::Arc};
 
 use futures_util::{
     FutureExt,
-    future::{Shared, WeakShared, join, try_join_all},
+    future::{BoxFuture, Shared, WeakShared, join, try_join_all},
 };
 use tokio::sync::mpsc;
 
@@ -63,60 +63,62 @@ impl Images {
     /// Returns the image, pulling it if the policy requires, and protects it while the guard lives.
     /// The caller's `credentials` are tried in order, followed by the node's. Dropping the future
     /// cancels the downloads that no other pull waits for.
-    pub async fn ensure(
-        &self,
-        name: &Reference,
+    pub fn ensure<'a>(
+        &'a self,
+        name: &'a Reference,
         policy: PullPolicy,
-        credentials: &[Credentials],
-        progress: &Progress,
-    ) -> Result<ImageGuard, Error> {
-        self.ensure_signed(name, policy, credentials, &[], progress).await
+        credentials: &'a [Credentials],
+        progress: &'a Progress,
+    ) -> BoxFuture<'a, Result<ImageGuard, Error>> {
+        self.ensure_signed(name, policy, credentials, &[], progress)
     }
 
     /// Like [`Self::ensure`]. Unless `keys` is empty, one of them must have signed the image, and an
     /// image on the node counts as present only if that was verified when it was pulled.
-    pub async fn ensure_signed(
-        &self,
-        name: &Reference,
+    pub fn ensure_signed<'a>(
+        &'a self,
+        name: &'a Reference,
         policy: PullPolicy,
-        credentials: &[Credentials],
-        keys: &[String],
-        progress: &Progress,
-    ) -> Result<ImageGuard, Error> {
-        let node_credentials = self.options().registries.read_credentials()?;
-        let credentials = [credentials, &[node_credentials]].concat();
-        let present = self.find_authorized(name, &credentials);
-        let present =
-            present.filter(|image| keys.is_empty() || self.is_verified(&image.digest, name, keys));
-        match (policy, present) {
-            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(guard)) => {
-                self.index_present(name, &guard.digest);
-                Ok(guard)
-            }
-            // The image of a digest never changes.
-            (PullPolicy::Always, Some(guard)) if name.digest().is_some() => Ok(guard),
-            (PullPolicy::Never, None) if !keys.is_empty() => Err(Error::Unsigned {
-                image: name.to_string(),
-                problem: "cannot be verified with the pull policy Never",
-            }),
-            (PullPolicy::Never, None) => Err(Error::NeverPulled(name.clone())),
-            (PullPolicy::Always | PullPolicy::IfNotPresent, _) => {
-                let started_at = self.settings().clock.monotonic();
-                let pull = |repository| self.pull_from(repository, name, keys, progress);
-                // Boxed, so that callers whose image is present carry no large future.
-                let pulled = Box::pin(self.try_registries(name, &credentials, pull)).await;
-                if matches!(pulled, Err(Error::DiskFull(_))) {
-                    self.remove_unused_layers().await;
+        credentials: &'a [Credentials],
+        keys: &'a [String],
+        progress: &'a Progress,
+    ) -> BoxFuture<'a, Result<ImageGuard, Error>> {
+        Box::pin(async move {
+            let node_credentials = self.options().registries.read_credentials()?;
+            let credentials = [credentials, &[node_credentials]].concat();
+            let present = self.find_authorized(name, &credentials);
+            let present = present
+                .filter(|image| keys.is_empty() || self.is_verified(&image.digest, name, keys));
+            match (policy, present) {
+                (PullPolicy::IfNotPresent | PullPolicy::Never, Some(guard)) => {
+                    self.index_present(name, &guard.digest);
+                    Ok(guard)
                 }
-                let guard = pulled?;
-                progress.finish(self.settings().clock.monotonic().saturating_sub(started_at));
-                Ok(guard)
+                // The image of a digest never changes.
+                (PullPolicy::Always, Some(guard)) if name.digest().is_some() => Ok(guard),
+                (PullPolicy::Never, None) if !keys.is_empty() => Err(Error::Unsigned {
+                    image: name.to_string(),
+                    problem: "cannot be verified with the pull policy Never",
+                }),
+                (PullPolicy::Never, None) => Err(Error::NeverPulled(name.clone())),
+                (PullPolicy::Always | PullPolicy::IfNotPresent, _) => {
+                    let started_at = self.settings().clock.monotonic();
+                    let pull = |repository| self.pull_from(repository, name, keys, progress);
+                    // Boxed, so that callers whose image is present carry no large future.
+                    let pulled = Box::pin(self.try_registries(name, &credentials, pull)).await;
+                    if matches!(pulled, Err(Error::DiskFull(_))) {
+                        self.remove_unused_layers().await;
+                    }
+                    let guard = pulled?;
+                    progress.finish(self.settings().clock.monotonic().saturating_sub(started_at));
+                    Ok(guard)
+                }
             }
-        }
+        })
     }
 
     /// Asks the registry which of the architectures of nodes the image runs on.
-    pub(crate) async fn architectures(
+    pub async fn architectures(
         &self,
         name: &Reference,
         credentials: &[Credentials],

@@ -22,7 +22,7 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
 impl Images {
     /// Pushes a snapshot, and returns the digest of its manifest.
-    pub(crate) async fn push_snapshot(
+    pub async fn push_snapshot(
         &self,
         uid: &str,
         destination: &Reference,
@@ -71,7 +71,7 @@ impl Images {
     }
 
     /// Checks that the credentials can pull the snapshot's base image.
-    pub(crate) async fn check_base(
+    pub async fn check_base(
         &self,
         content: &v1::ImageContent,
         credentials: &[Credentials],

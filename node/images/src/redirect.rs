@@ -3,7 +3,7 @@
 
 /// The absolute URL, without a fragment, that `location` names in a response to the absolute URL
 /// `base`.
-pub(crate) fn resolve(base: &str, location: &str) -> String {
+pub fn resolve(base: &str, location: &str) -> String {
     let location = prefix_before(location, &['#']).replace(' ', "%20");
     let first_segment = prefix_before(&location, &['/', '?']);
     if first_segment.contains(':') {
@@ -30,7 +30,8 @@ fn prefix_before<'a>(text: &'a str, delimiters: &[char]) -> &'a str {
     text.split_once(delimiters).map_or(text, |(start, _)| start)
 }
 
-fn remove_dot_segments(path: &str) -> String {
+/// Resolves the segments `.` and `..` of an absolute path.
+pub fn remove_dot_segments(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/').skip(1) {
         match segment {

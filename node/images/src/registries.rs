@@ -33,7 +33,7 @@ pub struct Registry {
 impl Registries {
     /// The registries to try for an image, in order: the mirrors, then its own registry.
     #[must_use]
-    pub fn candidates(&self, image: &Reference) -> Vec<String> {
+    pub(crate) fn candidates(&self, image: &Reference) -> Vec<String> {
         let mirrors = self.by_name.get(image.registry()).map(|registry| registry.mirrors.clone());
         mirrors.unwrap_or_default().into_iter().chain([image.registry().to_owned()]).collect()
     }
@@ -46,7 +46,7 @@ impl Registries {
 
     /// The base URL of a registry.
     #[must_use]
-    pub fn url(&self, registry: &str) -> String {
+    pub(crate) fn url(&self, registry: &str) -> String {
         let scheme = if self.is_plain_http(registry) { "http" } else { "https" };
         let host = if registry == DOCKER_HUB.0 { DOCKER_HUB.1 } else { registry };
         format!("{scheme}://{host}")

@@ -27,7 +27,7 @@ pub struct SavedState {
     pub provider: String,
     /// The provider version that was passed to
     /// [`Capture::set_requirements`](super::Capture::set_requirements).
-    pub version: String,
+    pub(crate) version: String,
     /// The CPU features that the files require.
     pub cpu_features: Vec<String>,
     /// The files, by name.
@@ -38,7 +38,7 @@ pub struct SavedState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredFile {
     /// The digest of the file's contents.
-    pub digest: Digest,
+    pub(crate) digest: Digest,
     /// The path of the file.
     pub path: PathBuf,
 }
@@ -68,7 +68,7 @@ impl SavedState {
 
 impl Images {
     /// The snapshot of this uid, if all its blobs are intact.
-    pub(crate) fn snapshot(&self, uid: &str) -> Option<(ImageGuard, v1::ImageContent)> {
+    pub fn snapshot(&self, uid: &str) -> Option<(ImageGuard, v1::ImageContent)> {
         let digest = snapshot_digest(uid);
         let guard = self.hold(&digest)?;
         let record = self.index().get(&digest).cloned()?;
@@ -77,7 +77,7 @@ impl Images {
     }
 
     /// The uids of the snapshots that no sandbox uses, and of the orphans.
-    pub(crate) fn snapshot_uids_to_review(&self) -> Vec<String> {
+    pub fn snapshot_uids_to_review(&self) -> Vec<String> {
         self.index()
             .all()
             .filter(|record| {
@@ -88,7 +88,7 @@ impl Images {
     }
 
     /// The uids of the snapshots that have all their blobs.
-    pub(crate) async fn intact_snapshot_uids(&self) -> Result<Vec<String>, Error> {
+    pub async fn intact_snapshot_uids(&self) -> Result<Vec<String>, Error> {
         let store = self.clone();
         let list = move || {
             let snapshots: Vec<Record> =
@@ -102,7 +102,7 @@ impl Images {
     }
 
     /// Reads the snapshots back, and returns those that are intact. Shared blobs are read once.
-    pub(crate) async fn verify_snapshots(&self, uids: Vec<String>) -> Result<Vec<String>, Error> {
+    pub async fn verify_snapshots(&self, uids: Vec<String>) -> Result<Vec<String>, Error> {
         let store = self.clone();
         let verify = move || {
             let mut verified = BTreeSet::new();
@@ -114,7 +114,7 @@ impl Images {
                 for name in record.layers.iter().filter(|name| verified.insert((*name).clone())) {
                     let used = store.uses().acquire([name.clone()]);
                     let Some(archive) = store.layers().archive(name) else { continue };
-                    let blob = LocatedBlob { name: name.clone(), archive, used };
+                    let blob = LocatedBlob { name: name.clone(), archive, _used: used };
                     // A damaged blob is marked, and only an error of the node ends the verification.
                     if let Err(error @ Error::Io { .. }) =
                         store.write_verified(&blob, &mut io::sink())
@@ -131,7 +131,7 @@ impl Images {
 
     /// Removes the snapshots that the servers no longer need on this node, unless a sandbox uses
     /// them.
-    pub(crate) async fn remove_snapshots(&self, review: v1::SnapshotReview) -> Result<(), Error> {
+    pub async fn remove_snapshots(&self, review: v1::SnapshotReview) -> Result<(), Error> {
         let now_s = self.now_s();
         let is_removable = move |record: &Record| {
             let is_idle = now_s.saturating_sub(record.last_used_s) > UNASSIGNED_IDLE_S;
@@ -151,7 +151,7 @@ impl Images {
     }
 
     /// Refuses a snapshot whose sparse files do not fit on the disk when their holes are filled.
-    pub(crate) async fn reserve_for_holes(&self, image: &Digest) -> Result<(), Error> {
+    pub async fn reserve_for_holes(&self, image: &Digest) -> Result<(), Error> {
         let snapshot = self.index().get(image).filter(|record| record.snapshot.is_some()).cloned();
         let layers = snapshot.iter().flat_map(Record::rootfs_layers);
         let bytes =
@@ -168,14 +168,14 @@ impl Images {
     }
 
     /// Returns once everything in the store would survive a power cut.
-    pub(crate) async fn sync(&self) -> Result<(), Error> {
+    pub async fn sync(&self) -> Result<(), Error> {
         let store = self.clone();
         let sync = move || {
             let dir = &store.settings().dir;
             store
                 .layers()
                 .sync()
-                .and_then(|()| crate::fsync::sync_tree(&dir.join(JOURNAL)))
+                .and_then(|()| boss_node_host::fsync::sync_tree(&dir.join(JOURNAL)))
                 .map_err(Error::io("sync", dir))
         };
         self.run_blocking("snapshot-sync", sync).await

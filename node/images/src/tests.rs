@@ -34,7 +34,7 @@ fn settings(dir: &Path, registries: Registries) -> Settings {
         options: Options { registries, ..Options::default() },
         tasks: Tasks::new(),
         clock: Arc::new(SystemClock),
-        ledger: crate::disk::Ledger::default(),
+        ledger: boss_node_host::disk::Ledger::default(),
     }
 }
 

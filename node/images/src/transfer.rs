@@ -25,16 +25,16 @@ use super::{
 const CHUNK_BYTES: usize = 128 * 1024;
 
 /// The bytes of a blob as they arrive.
-pub(crate) type Incoming = Box<dyn AsyncRead + Send + Unpin>;
+pub type Incoming = Box<dyn AsyncRead + Send + Unpin>;
 
 /// The transport to other nodes.
-pub(crate) trait Peers: Sync {
+pub trait Peers: Sync {
     /// Requests a blob from a node.
     fn open<'a>(&'a self, node: &'a str, digest: &'a str) -> BoxFuture<'a, io::Result<Incoming>>;
 }
 
 /// A blob that another node has requested.
-pub(crate) struct OutgoingBlob {
+pub struct OutgoingBlob {
     store: Images,
     blob: LocatedBlob,
 }
@@ -42,10 +42,7 @@ pub(crate) struct OutgoingBlob {
 impl OutgoingBlob {
     /// Sends the blob. One that no longer matches its digest is marked as damaged, so that the
     /// servers have it copied again.
-    pub(crate) async fn send<W: AsyncWrite + Send + Unpin + 'static>(
-        self,
-        writer: W,
-    ) -> Result<W, Error> {
+    pub async fn send<W: AsyncWrite + Send + Unpin + 'static>(self, writer: W) -> Result<W, Error> {
         let store = self.store.clone();
         let mut bridge = SyncIoBridge::new(writer);
         let send = move || {
@@ -57,7 +54,7 @@ impl OutgoingBlob {
 
 impl Images {
     /// Describes the contents of an imported image, or of any image if a copy is requested.
-    pub(crate) async fn describe(&self, name: &str) -> Result<v1::ImageContent, Error> {
+    pub async fn describe(&self, name: &str) -> Result<v1::ImageContent, Error> {
         if let Some(original) = name.strip_prefix(COPY_PREFIX) {
             return self.describe_for_copy(&original.parse()?).await;
         }
@@ -72,10 +69,7 @@ impl Images {
 
     /// Opens a blob for sending. It must belong to the snapshot or imported image that the request
     /// names.
-    pub(crate) async fn open_outgoing(
-        &self,
-        call: &v1::SendBlobCall,
-    ) -> Result<OutgoingBlob, Error> {
+    pub async fn open_outgoing(&self, call: &v1::SendBlobCall) -> Result<OutgoingBlob, Error> {
         let content = if call.snapshot_uid.is_empty() {
             self.describe(&call.image).await?
         } else {
@@ -95,12 +89,12 @@ impl Images {
     }
 
     /// Takes the lock that is held while a snapshot is captured or fetched.
-    pub(crate) async fn lock_snapshot(&self, uid: &str) -> tokio::sync::OwnedMutexGuard<()> {
+    pub async fn lock_snapshot(&self, uid: &str) -> tokio::sync::OwnedMutexGuard<()> {
         self.transfer_lock(&super::snapshots::snapshot_digest(uid)).lock_owned().await
     }
 
     /// Returns the snapshot, fetching it from other nodes unless it is present.
-    pub(crate) async fn fetch_snapshot(
+    pub async fn fetch_snapshot(
         &self,
         resolved: &v1::ResolvedImage,
         peers: &dyn Peers,
@@ -128,7 +122,7 @@ impl Images {
     }
 
     /// Copies an image that was imported on other nodes. It counts as imported on this node too.
-    pub(crate) async fn fetch_imported(
+    pub async fn fetch_imported(
         &self,
         name: &Reference,
         resolved: &v1::ResolvedImage,
@@ -317,12 +311,12 @@ struct BlobSpec {
 }
 
 /// Returns this machine's architecture, as in OCI images.
-pub(crate) fn host_architecture() -> String {
+pub fn host_architecture() -> String {
     Platform::host().architecture
 }
 
 /// Rejects content that was created for another CPU architecture.
-pub(crate) fn check_architecture(content: &v1::ImageContent) -> Result<(), Error> {
+pub fn check_architecture(content: &v1::ImageContent) -> Result<(), Error> {
     let source_arch = &content.architecture;
     let host = host_architecture();
     if *source_arch == host {

@@ -13,7 +13,7 @@ pub(super) struct Uses(Arc<Mutex<HashMap<Digest, usize>>>);
 
 /// A guard that keeps its digests in use until it is dropped.
 #[derive(Debug)]
-pub(crate) struct UseGuard {
+pub struct UseGuard {
     uses: Uses,
     digests: Vec<Digest>,
 }
@@ -61,7 +61,7 @@ impl Drop for UseGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::artifacts::digest;
+    use crate::digest;
 
     #[test]
     fn a_digest_stays_in_use_until_all_guards_are_dropped() {

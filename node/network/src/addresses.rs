@@ -1,7 +1,8 @@
 //! The address range of a node's pods. Pure: no I/O.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
+use boss_node_host::pod_network::Addresses;
 use boss_proto::prefix::{BITS_OF_NODE, BadPrefix, PODS, Prefix, RANGES_PER_NODE_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +10,6 @@ use serde::{Deserialize, Serialize};
 const BITS_MIN: u8 = 14;
 const BITS_MAX: u8 = 28;
 const BITS_ALLOWED: std::ops::RangeInclusive<u8> = BITS_MIN..=BITS_MAX;
-/// A pod's IPv6 address is this prefix followed by its IPv4 address. These are unique local
-/// addresses, which are not routed outside.
-const PREFIX_V6: [u16; 6] = [0xfd0b, 0x055e, 0, 0, 0, 0];
 
 /// The pod CIDRs of one node. The first usable address of the primary one is the node's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,49 +25,6 @@ pub struct Range {
 impl From<Prefix> for Range {
     fn from(primary: Prefix) -> Self {
         Self { primary, additional: Default::default() }
-    }
-}
-
-/// The addresses of a pod.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Addresses {
-    /// The IPv4 address, which is always assigned.
-    pub v4: Ipv4Addr,
-    /// The IPv6 address, which is only assigned if the host has IPv6.
-    pub v6: Ipv6Addr,
-}
-
-impl Addresses {
-    /// Derives both addresses of a pod or node from its IPv4 address.
-    pub(super) fn from_v4(v4: Ipv4Addr) -> Self {
-        let [a, b, c, d, e, f] = PREFIX_V6;
-        let [g, h] = [v4.to_bits() >> 16, v4.to_bits() & 0xffff].map(|half| half as u16);
-        Self { v4, v6: Ipv6Addr::new(a, b, c, d, e, f, g, h) }
-    }
-
-    /// Returns both addresses of the pod that has this one.
-    pub(super) fn from_either(address: IpAddr) -> Self {
-        Self::from_v4(match address {
-            IpAddr::V4(v4) => v4,
-            IpAddr::V6(v6) => Ipv4Addr::from_bits(v6.to_bits() as u32),
-        })
-    }
-
-    pub(super) fn contains(&self, address: IpAddr) -> bool {
-        address == self.v4 || address == self.v6
-    }
-
-    /// The MAC address for these addresses. It is derived from them so that no ARP or neighbor
-    /// discovery is needed.
-    pub(super) fn mac(&self) -> [u8; 6] {
-        let [a, b, c, d] = self.v4.octets();
-        [0x0a, 0x58, a, b, c, d]
-    }
-
-    /// Each address with its host prefix length (/32 or /128).
-    pub(super) fn host_prefixes(&self, has_v6: bool) -> impl Iterator<Item = (IpAddr, u8)> + use<> {
-        let v6 = has_v6.then_some((IpAddr::from(self.v6), 128));
-        std::iter::once((IpAddr::from(self.v4), 32)).chain(v6)
     }
 }
 
@@ -92,13 +47,13 @@ impl Range {
 
     /// Returns `None` if the prefix is too large or too small for the pods of one node.
     #[must_use]
-    pub fn from_prefix(prefix: Prefix) -> Option<Self> {
+    pub(crate) fn from_prefix(prefix: Prefix) -> Option<Self> {
         BITS_ALLOWED.contains(&prefix.bits()).then_some(prefix.into())
     }
 
     /// The primary CIDR.
     #[must_use]
-    pub fn prefix(self) -> Prefix {
+    pub(crate) fn prefix(self) -> Prefix {
         self.primary
     }
 

@@ -6,11 +6,12 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use boss_node_host::pod_network::DOMAIN;
 use boss_proto::{network_groups::static_address, v1::AddressGroup};
 use serde::{Deserialize, Serialize};
 use simple_dns::Packet;
 
-use super::directory::{self, DOMAIN, ZONE, strip_domain};
+use super::directory::{self, ZONE, strip_domain};
 
 /// The file with the aliases, in the network state directory.
 pub(super) const FILE: &str = "aliases.json";

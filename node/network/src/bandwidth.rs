@@ -2,7 +2,7 @@
 
 use std::{fs, io, sync::LazyLock};
 
-use boss_proto::{quantity::BitsPerSecond, v1};
+use boss_proto::quantity::BitsPerSecond;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_sys::protocols::NETLINK_ROUTE;
 
@@ -23,13 +23,11 @@ const TBF_BURST: u16 = 6;
 const ETHERNET: u8 = 1;
 const HANDLE: u32 = 1 << 16;
 const ROOT: u32 = u32::MAX;
-/// Higher rates overflow the limits of nftables.
-const BITS_MAX: u64 = 100_000_000_000;
 /// The capacity in Mbit/s of a node whose devices report no speed, as in most virtual machines.
 const DEFAULT_SPEED: u64 = 10_000;
 
 /// The node's capacity: the speed of its fastest network device.
-pub(crate) static CAPACITY: LazyLock<BitsPerSecond> = LazyLock::new(capacity);
+pub static CAPACITY: LazyLock<BitsPerSecond> = LazyLock::new(capacity);
 
 fn capacity() -> BitsPerSecond {
     let links = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
@@ -37,18 +35,6 @@ fn capacity() -> BitsPerSecond {
     let speeds = devices
         .filter_map(|link| fs::read_to_string(link.join("speed")).ok()?.trim().parse::<u64>().ok());
     BitsPerSecond(speeds.filter(|speed| *speed > 0).max().unwrap_or(DEFAULT_SPEED) * 1_000_000)
-}
-
-/// The pod's limit in bytes per second: its own, or else the sum of its containers' limits.
-pub(crate) fn limit_of(spec: &v1::PodSpec) -> Option<u64> {
-    let bits = |limits: &v1::ResourceList| {
-        limits.network_bandwidth.parse().map_or(0, |BitsPerSecond(bits)| bits)
-    };
-    let own = spec.resources.iter().flat_map(|resources| &resources.limits).map(bits);
-    let containers = spec.containers.iter().flat_map(|container| &container.resources);
-    let sum =
-        containers.flat_map(|resources| &resources.limits).map(bits).fold(0, u64::saturating_add);
-    own.chain([sum]).find(|bits| *bits > 0).map(|bits| bits.min(BITS_MAX).div_ceil(8))
 }
 
 impl NetworkManager {

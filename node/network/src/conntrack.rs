@@ -8,11 +8,11 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use boss_node_host::pod_network::Addresses;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use super::{
-    Addresses,
     raw_netlink::{self, attribute, decode_address, encode_attribute, request},
     rules::REVOKED_MARK,
 };

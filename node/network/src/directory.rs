@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use boss_node_host::pod_network::DOMAIN;
 use boss_proto::{
     prefix::SERVICES,
     v1::{Endpoint, Service},
@@ -20,8 +21,6 @@ use simple_dns::{
     rdata::{A, OPT, RData, SOA, SRV},
 };
 
-/// The domain of all service names.
-pub const DOMAIN: &str = "svc.cluster.local";
 /// The cluster's zone. Queries for names in it are never forwarded.
 pub(super) const ZONE: &str = "cluster.local";
 /// The zone of reverse lookups.

@@ -16,12 +16,13 @@ use std::{
 };
 
 use boss_base::clock::{Clock, SystemClock};
+use boss_node_host::pod_network::Addresses;
 use boss_proto::{ids::Uid, v1};
 use serde::{Deserialize, Serialize};
 use simple_dns::Packet;
 
 use super::{
-    Addresses, Networks, ResolvedName,
+    Networks, ResolvedName,
     attempts::{self, Attempt},
     hosts,
     manager::{NetworkManager, remove_file},
@@ -161,7 +162,7 @@ fn newest_first(mut records: Vec<Record>) -> Vec<Record> {
 
 impl Networks {
     /// Returns the pod's log, oldest first.
-    pub(crate) async fn egress_log(&self, uid: Uid) -> io::Result<Vec<v1::EgressLogEntry>> {
+    pub async fn egress_log(&self, uid: Uid) -> io::Result<Vec<v1::EgressLogEntry>> {
         let shared = Arc::clone(&self.0);
         let read = self.0.settings.tasks.run_blocking("egress log", move || {
             // The table is missing until a pod has a network.

@@ -42,7 +42,7 @@ pub type Problems = BTreeMap<Problem, String>;
 impl Problem {
     /// Whether the problem keeps pods from getting a network, and the node from being Ready.
     #[must_use]
-    pub fn is_fatal(self) -> bool {
+    pub(crate) fn is_fatal(self) -> bool {
         matches!(self, Self::PodCidrConflict | Self::EgressNotEnforced | Self::HostNetworkFailed)
     }
 }

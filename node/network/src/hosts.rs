@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use boss_node_host::pod_network::{Addresses, DOMAIN};
 use boss_proto::{egress::Entry, ids::Uid};
 use serde::{Deserialize, Serialize};
 use simple_dns::{
@@ -24,8 +25,6 @@ use simple_dns::{
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::{
-    addresses::Addresses,
-    directory::DOMAIN,
     dns_answers::{Destination, DnsAnswers},
     host, nftables,
     request::Policy,

@@ -3,14 +3,19 @@
 //!
 //! All state that a restarted agent needs is in one directory below /run, which a reboot clears
 //! together with the namespaces.
+//!
+//! The agent passes the cluster's state in: this crate must not know the servers' API, providers or
+//! images. Only the engine and the agent depend on it, so that a change here rebuilds little.
+
+#![warn(missing_docs)]
 
 mod addresses;
 mod aliases;
 mod api_service;
 mod attempts;
-pub(crate) mod bandwidth;
+pub mod bandwidth;
 mod conntrack;
-pub mod directory;
+mod directory;
 mod dns_answers;
 pub mod dns_server;
 mod egress_log;
@@ -35,7 +40,7 @@ mod raw_netlink;
 mod reconciler;
 mod request;
 mod reservations;
-pub(crate) mod resolv_conf;
+mod resolv_conf;
 mod resolved;
 mod rules;
 mod service_links;
@@ -59,22 +64,26 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
+use boss_node_host::pod_network::{Addresses, Network};
 use boss_proto::{
     ids::Uid,
     v1::{NamespaceAddresses, Node, Service},
 };
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use manager::{Assignment, NetworkManager};
+use peers::Peers;
 use pool::Pool;
+use request::Policy;
 
-pub use addresses::{Addresses, Range};
+pub use addresses::Range;
 pub use health::{Problem, Problems, write_conditions};
 pub use host::{MTUS, uplink_address};
-pub use peers::Peers;
-pub use request::{NetworkRequest, Policy};
-pub(crate) use resolved::{RESOLVED_FILE, ResolvedName};
+pub use request::NetworkRequest;
+pub use resolv_conf::ResolvConf;
+pub use resolved::ResolvedName;
 pub use warnings::Warning;
 
 /// How long a stopping pod waits for the servers to remove it from its services, allowing for a
@@ -120,31 +129,6 @@ pub struct Settings {
     pub options: Options,
     /// Owns the threads that create networks.
     pub tasks: Tasks,
-}
-
-/// The network of one pod.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Network {
-    /// The path of the network namespace file.
-    pub namespace: PathBuf,
-    /// The pod's addresses.
-    pub addresses: Addresses,
-    /// The address of the pod's DNS server.
-    pub resolver: Ipv4Addr,
-}
-
-impl Network {
-    /// The settings with which a virtual machine takes over the pod's link. The resolver is also
-    /// the gateway.
-    pub(crate) fn link(&self) -> boss_vm::network::Link {
-        boss_vm::network::Link {
-            namespace: self.namespace.clone(),
-            mac: self.addresses.mac(),
-            gateway_mac: Addresses::from_v4(self.resolver).mac(),
-            v4: (self.addresses.v4, self.resolver),
-            v6: (self.addresses.v6, netns::GATEWAY_V6),
-        }
-    }
 }
 
 /// The pod networks of this node. Clones share the state.
@@ -199,60 +183,72 @@ impl Networks {
     }
 
     /// Returns the pod's existing network, or configures the next ready one as requested.
-    pub async fn claim(&self, uid: &Uid, mut request: NetworkRequest) -> io::Result<Network> {
-        self.0.lock().check_available()?;
-        let assignment = self.0.lock().assignments.get(uid).cloned();
-        let existing = self.0.find(uid).filter(|found| netns::exists(&found.namespace));
-        if let (Some(assignment), Some(network)) = (assignment, existing) {
-            // The agent that assigned the network may have died before these steps.
-            self.isolate(uid, &assignment).await?;
+    pub fn claim<'a>(
+        &'a self,
+        uid: &'a Uid,
+        mut request: NetworkRequest,
+    ) -> BoxFuture<'a, io::Result<Network>> {
+        Box::pin(async move {
+            self.0.lock().check_available()?;
+            let assignment = self.0.lock().assignments.get(uid).cloned();
+            let existing = self.0.find(uid).filter(|found| netns::exists(&found.namespace));
+            if let (Some(assignment), Some(network)) = (assignment, existing) {
+                // The agent that assigned the network may have died before these steps.
+                self.isolate(uid, &assignment).await?;
+                self.0.limit_bandwidth(&assignment)?;
+                self.0.set_link_group(uid)?;
+                return Ok(network);
+            }
+            let is_isolated = !request.only_for_dns && self.wait_for_rules(uid).await?;
+            let mut guard = self.0.pool.lock().await;
+            self.0.check_ports(uid, &request.ports)?;
+            let pool = match &mut *guard {
+                Some(pool) => pool,
+                empty => empty.insert(Pool::start(&self.0)?),
+            };
+            let created = pool.take(&self.0, uid).await?;
+            self.0.set_desired_rules(uid, &mut request);
+            let (group, is_new) = self.0.link_group_for(&request.policy);
+            let needs_rules = is_new || !request.ports.is_empty();
+            let names = hosts::Hosts::from_policy(&request.policy)
+                .map(|hosts| hosts.names())
+                .unwrap_or_default();
+            let assignment = Assignment {
+                number: created.number,
+                group,
+                request,
+                is_isolated,
+                is_changing: false,
+            };
+            let assign = async {
+                self.0.assign(uid, &assignment, created)?;
+                let torn_down =
+                    || io::Error::other("the pod networks were torn down during the claim");
+                let network = self.0.find(uid).ok_or_else(torn_down)?;
+                let pod_with_hosts = (!names.is_empty()).then_some(network.addresses);
+                if needs_rules || pod_with_hosts.is_some() {
+                    let enforced = self.run_blocking(move |shared| {
+                        shared.enforce()?;
+                        pod_with_hosts.map_or(Ok(()), |pod| hosts::revoke(&shared.name(), pod))
+                    });
+                    enforced.await?;
+                }
+                Ok::<_, io::Error>(network)
+            };
+            let network = assign.await.inspect_err(|_| {
+                if is_new {
+                    self.0.lock().policies.remove(&group);
+                }
+                self.release(uid);
+            })?;
+            // Pods that start together share one write of the policies.
+            drop(guard);
+            self.isolate(uid, &assignment).await.inspect_err(|_| self.release(uid))?;
             self.0.limit_bandwidth(&assignment)?;
             self.0.set_link_group(uid)?;
-            return Ok(network);
-        }
-        let is_isolated = !request.only_for_dns && self.wait_for_rules(uid).await?;
-        let mut guard = self.0.pool.lock().await;
-        self.0.check_ports(uid, &request.ports)?;
-        let pool = match &mut *guard {
-            Some(pool) => pool,
-            empty => empty.insert(Pool::start(&self.0)?),
-        };
-        let created = pool.take(&self.0, uid).await?;
-        self.0.set_desired_rules(uid, &mut request);
-        let (group, is_new) = self.0.link_group_for(&request.policy);
-        let needs_rules = is_new || !request.ports.is_empty();
-        let names = hosts::Hosts::from_policy(&request.policy)
-            .map(|hosts| hosts.names())
-            .unwrap_or_default();
-        let assignment =
-            Assignment { number: created.number, group, request, is_isolated, is_changing: false };
-        let assign = async {
-            self.0.assign(uid, &assignment, created)?;
-            let torn_down = || io::Error::other("the pod networks were torn down during the claim");
-            let network = self.0.find(uid).ok_or_else(torn_down)?;
-            let pod_with_hosts = (!names.is_empty()).then_some(network.addresses);
-            if needs_rules || pod_with_hosts.is_some() {
-                let enforced = self.run_blocking(move |shared| {
-                    shared.enforce()?;
-                    pod_with_hosts.map_or(Ok(()), |pod| hosts::revoke(&shared.name(), pod))
-                });
-                enforced.await?;
-            }
-            Ok::<_, io::Error>(network)
-        };
-        let network = assign.await.inspect_err(|_| {
-            if is_new {
-                self.0.lock().policies.remove(&group);
-            }
-            self.release(uid);
-        })?;
-        // Pods that start together share one write of the policies.
-        drop(guard);
-        self.isolate(uid, &assignment).await.inspect_err(|_| self.release(uid))?;
-        self.0.limit_bandwidth(&assignment)?;
-        self.0.set_link_group(uid)?;
-        self.0.lock().unchecked_hosts.extend(names.into_iter().map(|name| (uid.clone(), name)));
-        Ok(network)
+            self.0.lock().unchecked_hosts.extend(names.into_iter().map(|name| (uid.clone(), name)));
+            Ok(network)
+        })
     }
 
     /// The addresses of a pod that runs in a network of its own.
@@ -465,6 +461,6 @@ impl Networks {
 }
 
 /// Whether the address is one of this machine's.
-pub(crate) fn is_local_address(address: IpAddr) -> bool {
+pub fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
+use boss_node_host::pod_network::Addresses;
 use boss_sandbox::container::Port;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -18,8 +19,6 @@ use tokio::{
     sync::Mutex,
     task::AbortHandle,
 };
-
-use super::addresses::Addresses;
 
 /// The file that lists the forwarded ports.
 const FILE: &str = "loopback.json";

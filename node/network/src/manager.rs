@@ -10,6 +10,7 @@ use std::{
 };
 
 use boss_base::proc_stat;
+use boss_node_host::pod_network::Network;
 use boss_proto::{
     ids::Uid,
     v1::{NamespaceAddresses, Pod, Service},
@@ -19,8 +20,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::{Notify, watch};
 
 use super::{
-    Network, NetworkRequest, Peers, Policy, Problem, Problems, Range, Servers, Settings,
-    egress_log,
+    NetworkRequest, Peers, Policy, Problem, Problems, Range, Servers, Settings, egress_log,
     encryption::{self, Encryption},
     enforcement::Applied,
     host, hosts,

@@ -4,11 +4,12 @@
 use std::{
     fs::{self, File},
     io,
-    net::{IpAddr, Ipv6Addr, UdpSocket},
+    net::{IpAddr, UdpSocket},
     os::fd::AsFd,
     path::Path,
 };
 
+use boss_node_host::pod_network::{Addresses, GATEWAY_V6};
 use nix::sched::{CloneFlags, unshare};
 use rustix::{
     mount::{UnmountFlags, mount_bind, unmount},
@@ -16,7 +17,6 @@ use rustix::{
 };
 
 use super::{
-    addresses::Addresses,
     host::{Host, index_of, namespace_socket},
     netlink::{self, Netlink, VethPair},
     snapshot::Snapshot,
@@ -26,9 +26,6 @@ const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 /// The name of the link inside the pod.
 pub(super) const POD_LINK_NAME: &str = "eth0";
 const LOOPBACK: u32 = 1;
-/// The next hop of the pod's IPv6 route. No link has this address; only its static neighbour entry
-/// is used.
-pub(super) const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Sysctls that let non-root processes bind port 80 and use `ping`, as in other container runtimes.
 const SYSCTLS: [(&str, &str); 2] =
     [("ip_unprivileged_port_start", "0"), ("ping_group_range", "0 2147483647")];

@@ -8,12 +8,13 @@ use std::{
     path::Path,
 };
 
+use boss_node_host::pod_network::Addresses;
 use boss_proto::prefix::Prefix;
 use nix::sys::socket::{getsockopt, sockopt::IpMtu};
 
 use super::{
     Options,
-    addresses::{Addresses, Range},
+    addresses::Range,
     host::{MTU, MTUS, has_v6, index_of, namespace_socket},
     netlink::{self, Netlink},
     services::overlay_link,

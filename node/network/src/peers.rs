@@ -31,12 +31,12 @@ struct Peer {
 
 /// All other nodes, sorted by pod CIDR.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Peers(Vec<Peer>);
+pub(crate) struct Peers(Vec<Peer>);
 
 impl Peers {
     /// Collects all nodes except the local one, given by name. `is_local` tells whether an address
     /// belongs to this machine.
-    pub fn from_nodes<'a>(
+    pub(crate) fn from_nodes<'a>(
         nodes: impl Iterator<Item = &'a Node>,
         local_name: &str,
         is_local: impl Fn(IpAddr) -> bool,

@@ -136,7 +136,7 @@ impl Networks {
 
     /// Resolves when the network policies are in force for the labels that the pod received when it
     /// was claimed from a pool.
-    pub(crate) async fn enforce_claim(&self, uid: &Uid) -> io::Result<()> {
+    pub async fn enforce_claim(&self, uid: &Uid) -> io::Result<()> {
         if self.0.lock().enforced_claims.contains(uid) {
             return Ok(());
         }

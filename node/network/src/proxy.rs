@@ -5,8 +5,8 @@
 //! NetworkPolicies filter them as usual. The proxy then connects to that same destination.
 
 mod body;
-pub(crate) mod ca;
-pub(crate) mod config;
+pub mod ca;
+pub mod config;
 mod connection;
 mod dial;
 mod forward;
@@ -23,7 +23,7 @@ use boss_proto::{features::Feature, ids::Uid, prefix::SERVICES};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use self::config::{Config, DIRECTORY, Restrictions};
-pub use self::rules::Intercept;
+pub(crate) use self::rules::Intercept;
 use super::{
     Networks, Policy, host, is_local_address,
     manager::{Assignment, NetworkManager, State},
@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl Networks {
     /// Removes the proxy's features from a provider's if the kernel lacks TPROXY. One pod that
     /// needed it would make the kernel reject the rules of all pods.
-    pub(crate) fn remove_unsupported_proxy_features(&self, features: &mut Vec<String>) {
+    pub fn remove_unsupported_proxy_features(&self, features: &mut Vec<String>) {
         if !self.0.lock().has_tproxy {
             let unsupported = [Feature::Credentials.as_str(), Feature::UpstreamProxy.as_str()];
             features.retain(|name| !unsupported.contains(&name.as_str()));
@@ -43,7 +43,7 @@ impl Networks {
     }
 
     /// Starts the proxy unless it is running.
-    pub(crate) async fn start_proxy(&self) -> io::Result<()> {
+    pub async fn start_proxy(&self) -> io::Result<()> {
         let Some(range) = self.pod_cidr() else { return Ok(()) };
         if process::is_running(range.gateway()) {
             return Ok(());
@@ -52,7 +52,7 @@ impl Networks {
     }
 
     /// Restores the proxy and its routing while pods need them. Never resolves.
-    pub(crate) async fn supervise_proxy(&self) {
+    pub async fn supervise_proxy(&self) {
         let uses_proxy =
             |assignment: &Assignment| assignment.request.policy.intercept != Intercept::None;
         loop {
@@ -65,7 +65,7 @@ impl Networks {
     }
 
     /// Writes the proxy's file for a pod, if the pod has a network. The next request uses it.
-    pub(crate) fn configure_proxy(&self, uid: &Uid, mut config: Config) -> io::Result<()> {
+    pub fn configure_proxy(&self, uid: &Uid, mut config: Config) -> io::Result<()> {
         // The lock keeps the address from going to another pod meanwhile.
         let state = self.0.lock();
         let Some(address) = address_of(&state, uid) else { return Ok(()) };
@@ -133,7 +133,7 @@ impl NetworkManager {
 /// Creates a directory whose files never reach a disk, even if /run is on one.
 fn create_in_memory(dir: &Path) -> io::Result<()> {
     files::create_private_directory(dir)?;
-    if !crate::disk::is_tmpfs(dir) {
+    if !boss_node_host::disk::is_tmpfs(dir) {
         mount("tmpfs", dir, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=700")?;
     }
     Ok(())

@@ -13,34 +13,34 @@ use super::proxy::Intercept;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkRequest {
     /// The egress policy.
-    pub policy: Policy,
+    pub(crate) policy: Policy,
     /// The published host ports.
-    pub ports: Vec<Port>,
+    pub(crate) ports: Vec<Port>,
     /// The pod runs on the host network. It holds this network unused, so that the node's DNS
     /// server stays up while it runs.
     #[serde(default)]
-    pub only_for_dns: bool,
+    pub(crate) only_for_dns: bool,
 }
 
 /// The egress policy of a pod. Many pods share one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Policy {
     /// The pod's namespace, whose other pods it can always reach.
-    pub namespace: String,
+    pub(crate) namespace: String,
     /// The egress list from the pod spec; empty means the internet.
     pub egress: Vec<String>,
     /// Whether the pod may connect to the cluster's API servers.
     #[serde(rename = "speaks")]
-    pub allows_api_access: bool,
+    pub(crate) allows_api_access: bool,
     /// The deny list from the pod spec.
     #[serde(default)]
     pub deny: Vec<String>,
     /// The limit of each direction in bytes per second.
     #[serde(default)]
-    pub bandwidth: Option<u64>,
+    pub(crate) bandwidth: Option<u64>,
     /// The connections that go through the node's proxy.
     #[serde(default)]
-    pub intercept: Intercept,
+    pub(crate) intercept: Intercept,
 }
 
 impl NetworkRequest {
@@ -69,7 +69,7 @@ impl NetworkRequest {
         self.policy.egress.clone_from(&network.egress);
         self.policy.deny.clone_from(&network.deny);
         self.policy.intercept = Intercept::of(network);
-        self.policy.bandwidth = super::bandwidth::limit_of(spec);
+        self.policy.bandwidth = boss_node_host::pod_network::bandwidth_limit(spec);
     }
 }
 

@@ -9,22 +9,24 @@ const TIMEOUT_SECONDS_MAX: u64 = 30;
 /// The contents of a resolv.conf. Several search lists are merged, since resolvers use only the
 /// last one.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ResolvConf {
-    pub(crate) servers: Vec<String>,
-    pub(crate) domains: Vec<String>,
+pub struct ResolvConf {
+    /// The `nameserver` addresses.
+    pub servers: Vec<String>,
+    /// The search domains.
+    pub domains: Vec<String>,
     /// The options, each as `name` or `name:value`.
     options: Vec<String>,
 }
 
 impl ResolvConf {
     /// Reads the host's file. It is not cached: a host that moves to another network rewrites it.
-    pub(crate) fn from_host() -> Self {
+    pub fn from_host() -> Self {
         Self::parse_host_file(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
     }
 
     /// Parses the host's file. Omits the root domain, which systemd-resolved writes and older musl
     /// cannot handle.
-    pub(crate) fn parse_host_file(text: &str) -> Self {
+    pub fn parse_host_file(text: &str) -> Self {
         let mut conf = Self::default();
         conf.add(text);
         let domains =
@@ -33,7 +35,8 @@ impl ResolvConf {
         conf
     }
 
-    pub(crate) fn add(&mut self, text: &str) {
+    /// Merges the lines of a resolv.conf into this one.
+    pub fn add(&mut self, text: &str) {
         for line in text.lines() {
             let line = line.split(['#', ';']).next().unwrap_or_default();
             let mut words = line.split_ascii_whitespace().map(str::to_owned);
@@ -47,7 +50,7 @@ impl ResolvConf {
     }
 
     /// Sets an option, replacing any earlier value.
-    pub(crate) fn set_option(&mut self, option: String) {
+    pub fn set_option(&mut self, option: String) {
         let name = |option: &str| option.split(':').next().map(str::to_owned);
         self.options.retain(|other| name(other) != name(&option));
         self.options.push(option);
@@ -62,7 +65,8 @@ impl ResolvConf {
         )
     }
 
-    pub(crate) fn text(&self) -> String {
+    /// Renders the file.
+    pub fn text(&self) -> String {
         let mut text = String::new();
         for server in &self.servers {
             let _ = writeln!(text, "nameserver {server}");

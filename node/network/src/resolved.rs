@@ -3,21 +3,19 @@
 
 use std::{collections::BTreeSet, io, net::IpAddr, sync::PoisonError};
 
+use boss_node_host::pod_network::{Addresses, DOMAIN};
 use boss_proto::ids::Uid;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Addresses, Networks, directory::DOMAIN, egress_log, hosts::Hosts, manager::NetworkManager,
-    resolv_conf::ResolvConf, updates::element_commands,
+    Networks, egress_log, hosts::Hosts, manager::NetworkManager, resolv_conf::ResolvConf,
+    updates::element_commands,
 };
-
-/// The file of a snapshot with memory that lists its source's [`ResolvedName`]s.
-pub(crate) const RESOLVED_FILE: &str = "resolved.json";
 
 /// One address in a DNS answer to a pod.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ResolvedName {
+pub struct ResolvedName {
     pub(super) name: String,
     pub(super) address: IpAddr,
     pub(super) unix_ms: u64,
@@ -25,7 +23,7 @@ pub(crate) struct ResolvedName {
 
 impl Networks {
     /// Returns the answers in the pod's log, which outlives its network.
-    pub(crate) fn resolved_names(&self, uid: &Uid) -> Vec<ResolvedName> {
+    pub fn resolved_names(&self, uid: &Uid) -> Vec<ResolvedName> {
         let answer = |query: egress_log::Record| {
             Some(ResolvedName { address: query.address?, name: query.name, unix_ms: query.unix_ms })
         };
@@ -33,11 +31,7 @@ impl Networks {
     }
 
     /// Treats the answers for names in the pod's egress list as if the pod had just received them.
-    pub(crate) async fn inherit_resolved(
-        &self,
-        uid: &Uid,
-        resolved: Vec<ResolvedName>,
-    ) -> io::Result<()> {
+    pub async fn inherit_resolved(&self, uid: &Uid, resolved: Vec<ResolvedName>) -> io::Result<()> {
         if resolved.is_empty() {
             return Ok(());
         }

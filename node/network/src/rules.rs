@@ -9,6 +9,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use boss_node_host::pod_network::Addresses;
 pub(super) use boss_proto::egress::{METADATA_V4, METADATA_V6, PRIVATE_V4, PRIVATE_V6};
 use boss_proto::{
     egress::Entry,
@@ -17,11 +18,7 @@ use boss_proto::{
 use boss_sandbox::container::Port;
 
 use super::{
-    addresses::{Addresses, Range},
-    conntrack::Targets,
-    overlay,
-    peers::Peers,
-    request::Policy,
+    addresses::Range, conntrack::Targets, overlay, peers::Peers, request::Policy,
     services::overlay_link,
 };
 

@@ -3,18 +3,19 @@
 
 use std::{fs, io};
 
+use boss_node_host::pod_network::Network;
 use boss_proto::ids::Uid;
 use rustix::mount::mount_bind;
 
 use super::{
-    Network, Networks,
+    Networks,
     manager::{NetworkManager, SHARED_DIR},
     netns,
 };
 
 impl Networks {
     /// Returns the network of a running pod of this namespace.
-    pub(crate) fn join(&self, namespace: &str, owner: &Uid) -> io::Result<Network> {
+    pub fn join(&self, namespace: &str, owner: &Uid) -> io::Result<Network> {
         // The lock keeps the owner from releasing the network meanwhile.
         let state = self.0.lock();
         let assignment = state.assignments.get(owner);

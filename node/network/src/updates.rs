@@ -10,12 +10,12 @@ use std::{
 };
 
 use boss_base::clock::{Clock, SystemClock};
+use boss_node_host::pod_network::{Addresses, DOMAIN};
 use boss_proto::{ids::Uid, v1};
 
 use super::{
-    Addresses, NetworkRequest, Networks, Policy,
+    NetworkRequest, Networks, Policy,
     conntrack::{self, TCP},
-    directory::DOMAIN,
     dns_answers::Destination,
     egress_log,
     hosts::{self, Hosts},
@@ -34,7 +34,7 @@ const UNUSED_POLICIES_MAX: usize = 8;
 impl Networks {
     /// Records the current object of a pod, or its deletion. Changed rules are applied in the
     /// background.
-    pub(crate) fn set_desired(&self, uid: &Uid, pod: Option<&Arc<v1::Pod>>) {
+    pub fn set_desired(&self, uid: &Uid, pod: Option<&Arc<v1::Pod>>) {
         let mut previous = None;
         self.0.desired.send_modify(|pods| {
             previous = match pod {
@@ -55,7 +55,7 @@ impl Networks {
     }
 
     /// Waits until this or a later generation of the pod has been received, and returns it.
-    pub(crate) async fn desired(&self, uid: &Uid, generation: u32) -> Arc<v1::Pod> {
+    pub async fn desired(&self, uid: &Uid, generation: u32) -> Arc<v1::Pod> {
         let mut pods = self.0.desired.subscribe();
         loop {
             let pod = pods.borrow_and_update().get(uid).cloned();
@@ -68,7 +68,7 @@ impl Networks {
     }
 
     /// Resolves when the pod's network, if it has one, has the rules that were last received.
-    pub(crate) async fn update(&self, uid: &Uid) -> io::Result<()> {
+    pub async fn update(&self, uid: &Uid) -> io::Result<()> {
         // A claim in progress may have read older rules, and must not see a group without a chain.
         let _claims = self.0.pool.lock().await;
         if self.0.outdated(uid).is_none() {

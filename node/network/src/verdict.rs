@@ -7,6 +7,7 @@ use std::{
     sync::LazyLock,
 };
 
+use boss_node_host::pod_network::Addresses;
 use boss_proto::{
     egress::Entry,
     prefix::{Prefix, SERVICES},
@@ -14,7 +15,6 @@ use boss_proto::{
 use ipnet::IpNet;
 
 use super::{
-    Addresses,
     conntrack::{Connection, TCP, UDP},
     dns_answers::Destination,
     proxy::Intercept,

@@ -7,10 +7,11 @@ use std::{
 };
 
 use boss_base::tasks::OnExit;
+use boss_node_host::pod_network::DOMAIN;
 use boss_proto::ids::Uid;
 use tokio::sync::mpsc;
 
-use super::{Networks, Problem, attempts::Attempt, directory::DOMAIN, upstream};
+use super::{Networks, Problem, attempts::Attempt, upstream};
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_secs(5);

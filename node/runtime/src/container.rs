@@ -21,6 +21,8 @@ use std::{
     sync::Arc,
 };
 
+use boss_node_host::volumes::make_accessible;
+use boss_node_images::Capture;
 use boss_proto::{
     features::Feature,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
@@ -43,11 +45,10 @@ use super::{
     guest::{Guest, NamespaceGuest},
     registry::Options,
 };
-use crate::artifacts::Capture;
-use crate::{devices::Devices, volumes::make_accessible};
+use crate::devices::Devices;
 
 /// The provider's name.
-pub(crate) const NAME: &str = "container";
+pub const NAME: &str = "container";
 
 /// The pod features that containers support.
 const FEATURES: &[Feature] = &[

@@ -3,14 +3,11 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::PathBuf};
 
+use boss_node_host::disk::{Item, Owner, Scope, Store};
+use boss_node_images::build::children;
 use boss_proto::disk::DataKind;
 use boss_vm::cache::Cache;
 use futures_util::future::BoxFuture;
-
-use crate::{
-    artifacts::build::children,
-    disk::{Item, Owner, Scope, Store},
-};
 
 /// The cached root file systems of images, in the state directory.
 pub(super) const VM_IMAGES: &str = "vm-images";
@@ -20,7 +17,7 @@ pub(super) const VM_DISKS: &str = "vm-disks";
 pub(super) const WASM_MODULES: &str = "wasm";
 
 /// The caches in this state directory.
-pub(crate) struct ConvertedImages(pub(crate) PathBuf);
+pub struct ConvertedImages(pub PathBuf);
 
 impl Store for ConvertedImages {
     fn items(&self, _: Scope) -> BoxFuture<'_, Vec<Item>> {

@@ -16,11 +16,11 @@ const EXTENDED: u32 = 0x8000_0000;
 
 /// Returns the property with the machine's architecture.
 pub(crate) fn architecture() -> String {
-    property(ARCHITECTURE, &crate::artifacts::host_architecture())
+    property(ARCHITECTURE, &boss_node_images::host_architecture())
 }
 
 /// Returns the properties that a container's checkpoint requires if this machine writes it.
-pub(crate) fn container_properties() -> Vec<String> {
+pub fn container_properties() -> Vec<String> {
     let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     let cgroup = property(CGROUP, if is_unified { "v2" } else { "v1" });
     let mut properties = vec![architecture(), cgroup];

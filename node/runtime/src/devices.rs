@@ -10,13 +10,13 @@ use std::{
 
 use boss_sandbox::files;
 
-pub use self::cdi::Edits;
+pub(crate) use self::cdi::Edits;
 use crate::config;
 
 /// The node has fewer free devices than a container requests.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the container needs {requested} GPUs, and {free} of the node's {total} are free")]
-pub struct NotEnoughDevices {
+pub(crate) struct NotEnoughDevices {
     requested: usize,
     free: usize,
     total: usize,
@@ -42,7 +42,7 @@ impl Devices {
 
     /// Reads the CDI files again, and returns whether the result has changed. A driver's files
     /// and device nodes can appear after the agent has started.
-    pub fn reload(&self) -> bool {
+    pub(crate) fn reload(&self) -> bool {
         let reloaded = cdi::load(&self.config);
         let mut inventory = self.inventory();
         for problem in reloaded.problems.difference(&inventory.problems) {
@@ -55,7 +55,7 @@ impl Devices {
 
     /// The reason why the CDI files yield no device, for the node's status.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         let inventory = self.inventory();
         let first = inventory.problems.first().filter(|_| inventory.devices.is_empty());
         first.map(|problem| format!("no GPU: {problem}"))
@@ -63,12 +63,12 @@ impl Devices {
 
     /// The qualified names of all devices.
     #[must_use]
-    pub fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.inventory().devices.keys().cloned().collect()
     }
 
     /// Allocates `count` free devices to the sandbox in `dir`, until it exits or is removed.
-    pub fn allocate(
+    pub(crate) fn allocate(
         &self,
         dir: &Path,
         count: usize,
@@ -100,7 +100,7 @@ impl Devices {
     }
 
     /// Records the devices that a previous agent allocated to the sandbox in `dir`.
-    pub fn adopt(&self, dir: &Path, names: &[String]) {
+    pub(crate) fn adopt(&self, dir: &Path, names: &[String]) {
         // An exited sandbox must not displace the one that got its devices afterwards.
         if !names.is_empty() && !dir.join(files::EXIT).exists() {
             self.lock().extend(names.iter().map(|name| (name.clone(), dir.to_owned())));

@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
 };
 
+use boss_node_images::Capture;
 use boss_proto::{
     features::Feature,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
@@ -37,10 +38,7 @@ use super::{
     monitored,
     registry::Options,
 };
-use crate::{
-    artifacts::Capture,
-    config::{Docker, OciRuntime},
-};
+use crate::config::{Docker, OciRuntime};
 
 /// The file in a sandbox's directory that holds its [`Launch`].
 const LAUNCH: &str = "launch.json";

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use boss_node_images::Capture;
 use boss_proto::{
     ids::Uid,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
@@ -24,11 +25,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::{
-    artifacts::Capture,
-    runtime::{
-        Description, Error, Record, Resources, Runtime, SandboxStore, Status,
-        guest::{Guest, NoGuest},
-    },
+    Description, Error, Record, Resources, Runtime, SandboxStore, Status,
+    guest::{Guest, NoGuest},
 };
 
 /// The fake provider.
@@ -50,7 +48,6 @@ pub struct FakeRuntime {
 struct Sandbox {
     spec: Spec,
     status: Status,
-    values: Values,
     is_kept: bool,
     is_suspended: bool,
 }
@@ -113,11 +110,6 @@ impl FakeRuntime {
                 sandbox.status = Status::Ended(Exit::new(kind, started_at_us, started_at_us + 1));
             }
         });
-    }
-
-    /// The environment values that a sandbox was started with.
-    pub fn start_values(&self, id: &SandboxId) -> Option<Values> {
-        self.lock().get(id).map(|sandbox| sandbox.values.clone())
     }
 
     fn change<T>(&self, id: &SandboxId, modify: impl FnOnce(&mut Sandbox) -> T) -> Option<T> {
@@ -231,7 +223,6 @@ impl Runtime for FakeRuntime {
             let new_sandbox = || Sandbox {
                 spec: spec.clone(),
                 status: Status::Prepared,
-                values: Values::default(),
                 is_kept: false,
                 is_suspended: false,
             };
@@ -243,12 +234,9 @@ impl Runtime for FakeRuntime {
     fn start<'a>(
         &'a self,
         id: &'a SandboxId,
-        values: &'a Values,
+        _values: &'a Values,
     ) -> BoxFuture<'a, Result<Running, Error>> {
-        Box::pin(async {
-            self.change(id, |sandbox| sandbox.values = values.clone());
-            self.start_sync(id)
-        })
+        Box::pin(async { self.start_sync(id) })
     }
 
     fn wait<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Exit, Error>> {

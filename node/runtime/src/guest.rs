@@ -18,9 +18,10 @@ use std::{
 
 pub use boss_base::archive::{Place, Totals};
 pub use boss_guest::listener::Listener;
+pub(crate) use boss_sandbox::commands::Refusal;
 pub use boss_sandbox::{
     cgroup::Usage,
-    commands::{Control, Refusal, record::Record},
+    commands::{Control, record::Record},
     control::Feature,
     process::{Open, Query, Spec, Start, TerminalSize},
 };
@@ -31,13 +32,11 @@ use tokio::{
     sync::mpsc,
 };
 
-pub(crate) use self::namespaces::listen_in;
 pub use self::{
-    namespaces::NamespaceGuest,
-    noop::NoGuest,
+    namespaces::{NamespaceGuest, listen_in},
     process::{Attached, Input, Io, Outcome, Output, StartError},
-    protocol::ProtocolGuest,
 };
+pub(crate) use self::{noop::NoGuest, protocol::ProtocolGuest};
 
 /// The timeout for a server in the sandbox to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

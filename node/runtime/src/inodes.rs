@@ -26,7 +26,7 @@ impl Drop for Reservation {
 }
 
 /// Returns such files of these processes.
-pub(crate) async fn find(pids: Vec<u32>) -> Vec<OpenFile> {
+pub async fn find(pids: Vec<u32>) -> Vec<OpenFile> {
     boss_base::tasks::spawn_blocking(move || inodes::find(&pids)).await.unwrap_or_default()
 }
 

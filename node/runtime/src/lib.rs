@@ -1,14 +1,22 @@
 //! Runs sandboxes. The engine drives a [`Runtime`] for each provider. [`monitored`] implements that
 //! life cycle once for all of them; a [`Provider`] adds what differs, and [`registry`] lists the
 //! providers.
+//!
+//! A provider is given a spec and its [`Resources`]. It must not know the engine, or how pod networks
+//! are created.
 
-pub(crate) mod container;
-pub(crate) mod converted;
+#![warn(missing_docs)]
+
+pub mod config;
+pub mod container;
+mod converted;
+pub mod cpu;
+mod devices;
 pub mod disabled;
 pub mod external;
 pub mod fake;
 pub mod guest;
-pub(crate) mod inodes;
+pub mod inodes;
 pub mod monitored;
 mod process;
 mod provider;
@@ -25,6 +33,7 @@ use std::{
     time::Duration,
 };
 
+use boss_node_images::Capture;
 use boss_proto::{
     ids::Uid,
     intent::{Reason, SandboxClass},
@@ -38,9 +47,12 @@ use boss_sandbox::{
 use futures_util::future::BoxFuture;
 
 use self::guest::Guest;
-pub use self::provider::{EtcFile, FrozenContainer, Provider, Resources};
-pub use self::suspend::{Suspend, Suspension};
-use crate::artifacts::{self, Capture};
+pub use self::{
+    converted::ConvertedImages,
+    devices::Devices,
+    provider::{EtcFile, FrozenContainer, Provider, Resources},
+    suspend::{Suspend, Suspension},
+};
 
 /// An error from a provider.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -104,8 +116,8 @@ impl Error {
     }
 }
 
-impl From<artifacts::Error> for Error {
-    fn from(error: artifacts::Error) -> Self {
+impl From<boss_node_images::Error> for Error {
+    fn from(error: boss_node_images::Error) -> Self {
         Self::sandbox(Reason::CreateFailed, error.to_string())
     }
 }
@@ -160,7 +172,7 @@ pub struct Description {
     name: String,
     class: SandboxClass,
     /// The directory of all sandboxes; `None` if they exist only in memory.
-    pub(crate) root: Option<PathBuf>,
+    pub root: Option<PathBuf>,
 }
 
 impl Description {
@@ -184,7 +196,7 @@ impl Description {
 
     /// Fills in a report's name and class. Only the provider that is named after its class gets the
     /// pods that name no RuntimeClass.
-    pub(crate) fn report(&self, base: v1::Provider) -> v1::Provider {
+    pub fn report(&self, base: v1::Provider) -> v1::Provider {
         let name = self.name.clone();
         let class = vec![self.class.to_string()];
         if name == self.class.as_str() {
@@ -336,10 +348,10 @@ pub trait Runtime: SandboxStore {
 }
 
 /// Estimates the size of the sandboxes' checkpoint: their memory, and their deleted open files.
-pub(crate) async fn checkpoint_size(runtime: &dyn Runtime, ids: &[SandboxId]) -> u64 {
+pub async fn checkpoint_size(runtime: &dyn Runtime, ids: &[SandboxId]) -> u64 {
     let memory: u64 = ids.iter().map(|id| runtime.checkpoint_bytes(id)).sum();
     let processes: Vec<u32> = ids.iter().flat_map(|id| runtime.checkpoint_processes(id)).collect();
     let disk = runtime.description().root.clone().unwrap_or_default();
-    let measure = move || crate::disk::unlinked::bytes(processes, &disk);
+    let measure = move || boss_node_host::disk::unlinked::bytes(processes, &disk);
     memory + boss_base::tasks::spawn_blocking(measure).await.unwrap_or(0)
 }

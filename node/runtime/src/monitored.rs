@@ -29,6 +29,7 @@ use std::{
 };
 
 use boss_base::{clock::Clock, failpoints, metric_definitions::node::PROVIDER_ERRORS};
+use boss_node_images::Capture;
 use boss_proto::{intent::Reason, resize::Size, v1};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
@@ -40,20 +41,20 @@ use boss_sandbox::{
 };
 use futures_util::{FutureExt, future::BoxFuture};
 
-pub(crate) use self::hibernation::{container_root, is_imported, move_if_present};
+pub use self::hibernation::{container_root, is_imported, move_if_present};
+pub use self::stop_limit::STOP_LIMIT;
 pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, orphans::kill_orphans};
 use super::{
     Description, Error, Paused, Provider, Resources, Runtime, SandboxStore, Status, guest::Guest,
 };
-use crate::artifacts::Capture;
 
 /// After the grace period the monitor kills the sandbox's processes until none is left. If that
 /// takes longer than this, the stop fails and is retried.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The directory, next to a pod's sandboxes, into which its storage snapshot is restored.
-pub(crate) const IMPORT_DIR: &str = "import";
+pub const IMPORT_DIR: &str = "import";
 
 /// The settings that all providers of a node share.
 #[derive(Clone)]
@@ -71,7 +72,7 @@ pub struct Settings {
     /// The total size limit for the logs of all exited sandboxes, across providers.
     pub ended_logs: EndedLogs,
     /// Grants the disk space for checkpoints.
-    pub ledger: crate::disk::Ledger,
+    pub ledger: boss_node_host::disk::Ledger,
     /// Where the usage of removed sandboxes is kept for accounting; `None` discards it.
     pub usage_dir: Option<PathBuf>,
     /// The time source.
@@ -340,7 +341,7 @@ impl Monitored {
             }
         }
         if let Some(usage_dir) = &self.settings.usage_dir {
-            crate::accounting::keep_reading(&dir, id, usage_dir, &*self.settings.clock);
+            keep_reading(&dir, id, usage_dir, &*self.settings.clock);
         }
         self.provider.remove(id, &dir).await?;
         // A writable layer can have millions of files.
@@ -528,4 +529,18 @@ fn status_unknown(error: io::Error) -> Error {
 
 fn create_failed(error: io::Error) -> Error {
     Error::sandbox(Reason::CreateFailed, format!("cannot create the sandbox's directory: {error}"))
+}
+
+/// Moves the final reading out of a sandbox's directory, before that is removed. A failure does not
+/// prevent the removal, which may be needed to free the disk.
+pub fn keep_reading(dir: &Path, id: &SandboxId, removed_dir: &Path, clock: &dyn Clock) {
+    // The suffix is needed because the IDs of temporary sandboxes are reused.
+    let target = removed_dir.join(format!("{id}.{}", clock.random_u64()));
+    let moved = boss_base::files::create_private_directory(removed_dir)
+        .and_then(|()| std::fs::rename(dir.join(boss_sandbox::meter::FILE), target));
+    if let Err(error) = moved
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(sandbox = %id, %error, "cannot keep the sandbox's final usage");
+    }
 }

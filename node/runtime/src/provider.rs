@@ -5,15 +5,13 @@ use std::{
     sync::Arc,
 };
 
+use boss_node_host::pod_network::Network;
+use boss_node_images::{Capture, Image};
 use boss_proto::{intent::SandboxClass, v1};
 use boss_sandbox::{SandboxId, Spec, cgroup::Freezer, files::Plan, spec::Limits};
 use futures_util::future::BoxFuture;
 
 use super::{Error, Suspension, guest::Guest};
-use crate::{
-    artifacts::{Capture, Image},
-    network::Network,
-};
 
 /// A container that is frozen together with the others of its pod.
 pub struct FrozenContainer {
@@ -22,7 +20,7 @@ pub struct FrozenContainer {
     /// The plan of its sandbox.
     pub plan: Plan,
     /// The cgroup in which it is frozen.
-    pub freezer: Freezer,
+    pub(crate) freezer: Freezer,
 }
 
 /// A back end that runs sandboxes of one class. It turns a spec into a program for a monitor to run; starting, stopping, logs, exit

@@ -3,6 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use boss_node_images::Images;
 use boss_vm::hardware::MachineType;
 
 use super::{
@@ -12,11 +13,7 @@ use super::{
     process::{self, ProcessProvider},
     remote::RemoteProvider,
 };
-use crate::{
-    artifacts::Images,
-    config::{self, Config},
-    devices::Devices,
-};
+use crate::{config, devices::Devices};
 
 /// The inputs for creating providers.
 #[derive(Clone)]
@@ -38,12 +35,10 @@ pub struct Options {
 }
 
 impl Options {
-    pub(super) fn ledger(&self) -> crate::disk::Ledger {
+    pub(super) fn ledger(&self) -> boss_node_host::disk::Ledger {
         self.images.as_ref().map(|images| images.ledger().clone()).unwrap_or_default()
     }
-}
 
-impl Options {
     /// Returns options for only the built-in providers, which need no state directory.
     #[must_use]
     pub fn new(program: PathBuf) -> Self {
@@ -55,20 +50,6 @@ impl Options {
             client: None,
             images: None,
             devices: Arc::default(),
-        }
-    }
-
-    /// Returns the options of an agent with this configuration.
-    #[must_use]
-    pub fn from_config(config: &Config, client: &boss_client::Client, images: &Images) -> Self {
-        Self {
-            program: "/proc/self/exe".into(),
-            state_dir: config.state_dir.clone(),
-            process: config.process,
-            providers: config.providers.clone(),
-            client: Some(client.clone()),
-            images: Some(images.clone()),
-            devices: Arc::new(Devices::load(&config.devices)),
         }
     }
 }

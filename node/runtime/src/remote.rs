@@ -27,7 +27,7 @@ use boss_sandbox::{
 use futures_util::future::BoxFuture;
 
 use self::state::LocalNetwork;
-pub(crate) use self::state::{State, StatusOverride};
+pub use self::state::{State, StatusOverride};
 use super::{
     Error, Provider, Resources, WaitReason,
     guest::{Guest, ProtocolGuest},

@@ -21,6 +21,9 @@ use std::{
 };
 
 use boss_base::clock::{Clock, SystemClock};
+use boss_node_host::fsync;
+use boss_node_host::pod_network;
+use boss_node_images::{Capture, Digest, ImageGuard, Images, Progress, PullPolicy};
 use boss_proto::{
     features::Feature,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
@@ -55,10 +58,7 @@ use super::{
     guest::{Guest, ProtocolGuest},
     registry::Options,
 };
-use crate::{
-    artifacts::{Capture, Digest, ImageGuard, Images, Progress, PullPolicy},
-    config, fsync,
-};
+use crate::config;
 
 /// The subdirectory of a sandbox's directory that holds its writable disk.
 const LAYER: &str = "disks";
@@ -81,7 +81,7 @@ pub(super) struct VmProvider {
     images: PathBuf,
     downloads: Downloads,
     store: Option<Images>,
-    ledger: crate::disk::Ledger,
+    ledger: boss_node_host::disk::Ledger,
     /// The image with the kernel, if one is configured and has been pulled.
     kernel: OnceCell<ImageGuard>,
     /// The host capabilities that the latest self-test detected.
@@ -156,7 +156,7 @@ impl VmProvider {
     async fn base_job(&self) -> Result<Job, Error> {
         if let Some((name, store)) = self.config.kernel_image.as_ref().zip(self.store.as_ref()) {
             let progress = Progress::default();
-            let pull = || Box::pin(store.ensure(name, PullPolicy::IfNotPresent, &[], &progress));
+            let pull = || store.ensure(name, PullPolicy::IfNotPresent, &[], &progress);
             self.kernel.get_or_try_init(pull).await.map_err(|error| {
                 Error::sandbox(
                     Reason::CreateFailed,
@@ -342,7 +342,7 @@ impl VmProvider {
             shape,
             timeout: self.config.timeout,
             disk: writable_disk(dir),
-            link: resources.network.as_ref().map(crate::network::Network::link),
+            link: resources.network.as_ref().map(guest_link),
             guest,
         })
     }
@@ -639,4 +639,16 @@ fn create_failed(error: io::Error) -> Error {
 
 fn suspend_failed(error: io::Error) -> Error {
     Error::sandbox(Reason::StopFailed, error.to_string())
+}
+
+/// The settings with which a virtual machine takes over the pod's link. The resolver is also the
+/// gateway.
+fn guest_link(network: &pod_network::Network) -> boss_vm::network::Link {
+    boss_vm::network::Link {
+        namespace: network.namespace.clone(),
+        mac: network.addresses.mac(),
+        gateway_mac: pod_network::Addresses::from_v4(network.resolver).mac(),
+        v4: (network.addresses.v4, network.resolver),
+        v6: (network.addresses.v6, pod_network::GATEWAY_V6),
+    }
 }

@@ -13,6 +13,7 @@ use std::{
     sync::Arc,
 };
 
+use boss_node_images::{Capture, Image, ImageConfig, snapshot_digest};
 use boss_proto::{
     features::Feature,
     intent::{ArtifactType, Isolation, Reason, SandboxClass},
@@ -30,10 +31,7 @@ use super::{
     Error, Provider, Resources, Suspension, container::ContainerProvider, guest::Guest,
     registry::Options,
 };
-use crate::{
-    artifacts::{Capture, Image, ImageConfig, snapshot_digest},
-    config,
-};
+use crate::config;
 
 /// The container features that Wasm modules do not support.
 const UNSUPPORTED_FEATURES: [Feature; 10] = [

@@ -31,28 +31,14 @@ const REMOVED_DIR: &str = "removed";
 /// Keeps readings from piling up while no leader collects them.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Returns the directory for [`keep_reading`].
-pub(crate) fn removed_dir(state_dir: &Path) -> PathBuf {
+/// Returns the directory for [`boss_node_runtime::monitored::keep_reading`].
+pub fn removed_dir(state_dir: &Path) -> PathBuf {
     state_dir.join(DIR).join(REMOVED_DIR)
-}
-
-/// Moves the final reading out of a sandbox's directory, before that is removed. A failure does not
-/// prevent the removal, which may be needed to free the disk.
-pub(crate) fn keep_reading(dir: &Path, id: &SandboxId, removed_dir: &Path, clock: &dyn Clock) {
-    // The suffix is needed because the IDs of temporary sandboxes are reused.
-    let target = removed_dir.join(format!("{id}.{}", clock.random_u64()));
-    let moved = create_private_directory(removed_dir)
-        .and_then(|()| fs::rename(dir.join(meter::FILE), target));
-    if let Err(error) = moved
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::warn!(sandbox = %id, %error, "cannot keep the sandbox's final usage");
-    }
 }
 
 /// The node's ledger. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Accounting {
+pub struct Accounting {
     store: Arc<Mutex<LedgerStore>>,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
@@ -60,7 +46,7 @@ pub(crate) struct Accounting {
 
 impl Accounting {
     /// Starts updating the ledger periodically.
-    pub(crate) fn start(
+    pub fn start(
         state_dir: &Path,
         sandboxes: &Path,
         clock: &Arc<dyn Clock>,
@@ -205,6 +191,7 @@ fn is_absent(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use boss_base::clock::SystemClock;
+    use boss_node_runtime::monitored::keep_reading;
 
     use super::*;
 

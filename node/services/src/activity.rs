@@ -19,7 +19,7 @@ struct State {
 
 /// The suspension state that a new use encounters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum WakeState {
+pub enum WakeState {
     /// The pod is not suspended.
     #[default]
     Active,
@@ -35,7 +35,7 @@ pub(crate) enum WakeState {
 
 /// The reason why a pod cannot be woken.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum WakeError {
+pub(crate) enum WakeError {
     /// The pod was suspended on request and must be resumed explicitly.
     #[error("{SUSPENDED_REFUSAL}: resume it with bossctl resume")]
     Suspended,
@@ -46,11 +46,11 @@ pub enum WakeError {
 
 /// A guard for one use. The pod is not idle until the guard is dropped.
 #[must_use = "the pod is busy only while this is held"]
-pub struct BusyGuard(Activity);
+pub(crate) struct BusyGuard(Activity);
 
 impl Activity {
     /// Begins a use. Requests that an idle pod be woken, but does not wait for it.
-    pub fn busy(&self) -> BusyGuard {
+    pub(crate) fn busy(&self) -> BusyGuard {
         self.0.send_if_modified(|state| {
             state.busy += 1;
             state.uses += 1;
@@ -64,7 +64,7 @@ impl Activity {
     }
 
     /// Begins a use once the pod is awake. Any number of callers wait for the same resume.
-    pub async fn wake(&self) -> Result<BusyGuard, WakeError> {
+    pub(crate) async fn wake(&self) -> Result<BusyGuard, WakeError> {
         let busy = self.busy();
         match self
             .wait_until(|wake_state| !matches!(wake_state, WakeState::Idle | WakeState::Waking))
@@ -77,20 +77,20 @@ impl Activity {
     }
 
     /// Records a use that ends immediately.
-    pub(crate) fn touch(&self) {
+    pub fn touch(&self) {
         drop(self.busy());
     }
 
     /// Returns a counter that stays the same as long as the pod is not used, or `None` while it is
     /// in use.
-    pub(crate) fn uses(&self) -> Option<u64> {
+    pub fn uses(&self) -> Option<u64> {
         let state = self.0.borrow();
         (state.busy == 0).then_some(state.uses)
     }
 
     /// Marks the pod idle, so that later uses must wake it, unless it has been used since
     /// [`Activity::uses`] returned `uses`.
-    pub(crate) fn try_idle(&self, uses: u64) -> bool {
+    pub fn try_idle(&self, uses: u64) -> bool {
         self.0.send_if_modified(|state| {
             let is_idle = state.busy == 0 && state.uses == uses;
             if is_idle {
@@ -105,12 +105,13 @@ impl Activity {
         matches!(self.0.borrow().wake_state, WakeState::Active | WakeState::Waking)
     }
 
-    pub(crate) fn set(&self, wake_state: WakeState) {
+    /// Publishes the state to the callers that wait for the pod.
+    pub fn set(&self, wake_state: WakeState) {
         self.0.send_modify(|state| state.wake_state = wake_state);
     }
 
     /// Resolves when a use is waiting for the pod to wake.
-    pub(crate) async fn wake_requested(&self) {
+    pub async fn wake_requested(&self) {
         self.wait_until(|wake_state| *wake_state == WakeState::Waking).await;
     }
 

@@ -14,6 +14,9 @@ use std::{io, time::Duration};
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
 use boss_dockerfile::{Operation, Source};
+use boss_node_host::disk::{Item, Scope, Store};
+use boss_node_images::Images;
+use boss_node_runtime as runtime;
 use boss_proto::{
     builds::INPUT_UNAVAILABLE,
     snapshots::MESSAGE_BYTES_MAX,
@@ -30,11 +33,6 @@ use super::{
     sandbox_index::{PodEntry, SandboxIndex},
     snapshots::Fetcher,
 };
-use crate::{
-    artifacts::{self, Images},
-    disk::{Item, Scope, Store},
-    runtime,
-};
 
 const GC_INTERVAL: Duration = Duration::from_secs(300);
 /// How soon a lowered quota, or the deletion of a namespace, frees its cache mounts.
@@ -49,9 +47,9 @@ type Requests = Frames<ReadHalf<Socket>>;
 enum Error {
     /// The servers may run the step that made the snapshot again.
     #[error(transparent)]
-    InputUnavailable(artifacts::Error),
+    InputUnavailable(boss_node_images::Error),
     #[error(transparent)]
-    Store(#[from] artifacts::Error),
+    Store(#[from] boss_node_images::Error),
     #[error(transparent)]
     Provider(#[from] runtime::Error),
     #[error(transparent)]
@@ -64,16 +62,20 @@ enum Error {
 
 /// The dependencies of builds. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Builds {
-    pub(super) images: Images,
-    pub(super) fetcher: Fetcher,
-    pub(super) index: SandboxIndex,
-    pub(super) tasks: Tasks,
+pub struct Builds {
+    /// Stores the layers and files of builds.
+    pub images: Images,
+    /// Fetches the results of steps that ran on other nodes.
+    pub fetcher: Fetcher,
+    /// Finds the sandboxes of steps.
+    pub index: SandboxIndex,
+    /// Owns the garbage collection.
+    pub tasks: Tasks,
 }
 
 impl Builds {
     /// Spawns the task that removes unused build files. Must be called after sandboxes are adopted.
-    pub(super) fn start_gc(&self) {
+    pub fn start_gc(&self) {
         self.images.ledger().add_store(self.clone());
         let builds = self.clone();
         let token = self.tasks.token();
@@ -92,7 +94,7 @@ impl Builds {
     }
 
     /// Serves one request. Its path ends with the namespace's uid.
-    pub(super) async fn serve(self, request: Incoming) {
+    pub(crate) async fn serve(self, request: Incoming) {
         let namespace_uid = request.path().rsplit('/').next().unwrap_or_default().to_owned();
         let Ok(stream) = request.accept() else { return };
         let _call = self.images.begin_build_call();
@@ -237,7 +239,7 @@ impl Store for Builds {
 }
 
 fn failure(error: Error) -> v1::BuildAnswer {
-    use artifacts::Error::{OverQuota, TooLarge};
+    use boss_node_images::Error::{OverQuota, TooLarge};
     let reason =
         if let Error::InputUnavailable(_) = error { INPUT_UNAVAILABLE } else { "NodeError" };
     let message = match error {

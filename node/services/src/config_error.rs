@@ -3,14 +3,16 @@
 
 use std::{io, path::PathBuf};
 
+use boss_node_host::volumes::{self, UnknownType};
 use boss_proto::{key::Key, kind::Kind, limits::SANDBOX_VALUES_BYTES_MAX};
 
-use super::{identity::service_accounts, volumes::claims};
-use crate::volumes::{self, UnknownType};
+use super::volumes::claims;
+use crate::service_accounts;
 
 /// The reason why a container cannot start yet. Its status shows the message.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ConfigError {
     #[error("cannot read {key}: {source}")]
     Unreadable { key: Key, source: Box<boss_client::Error> },
     #[error("{kind} {name} does not exist: create it, and the pod starts automatically")]

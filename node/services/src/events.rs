@@ -9,9 +9,8 @@ use boss_base::{
 };
 use boss_client::{Client, Error, WriteStreamOptions};
 use boss_proto::{ids::NodeName, object::Resource, v1};
+use pbjson_types::Timestamp;
 use tokio::sync::mpsc;
-
-use crate::agent::status::timestamp;
 
 /// Large enough to record every event when this many pods start at once.
 const QUEUE_MAX: usize = 256;
@@ -236,6 +235,14 @@ impl BurstDetector {
         self.empty_at = (self.empty_at.max(now) + added).min(full_at);
         self.empty_at == full_at
     }
+}
+
+/// Converts Unix microseconds to a timestamp; `None` for 0.
+#[must_use]
+pub fn timestamp(unix_us: u64) -> Option<Timestamp> {
+    let seconds = i64::try_from(unix_us / 1_000_000).ok()?;
+    let nanos = i32::try_from(unix_us % 1_000_000 * 1_000).ok()?;
+    (unix_us > 0).then_some(Timestamp { seconds, nanos })
 }
 
 #[cfg(test)]

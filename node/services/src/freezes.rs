@@ -54,7 +54,7 @@ impl Freezes {
     }
 
     /// Sleeps for as long as the pod has been frozen, including freezes that begin meanwhile.
-    pub(crate) async fn sleep_for_frozen_time(&self) {
+    pub async fn sleep_for_frozen_time(&self) {
         let mut slept = Duration::ZERO;
         loop {
             let (_, total) = self.wait_until_thawed().await;

@@ -20,11 +20,7 @@ use boss_sandbox::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-use super::engine::order::Role;
 use fields::FieldContext;
-
-/// The grace period that a deletion requested, in seconds. It overrides the pod's own.
-pub const DELETION_GRACE_ANNOTATION: &str = annotations::GRACE;
 
 /// The `PATH` used unless the pod sets one.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -45,13 +41,13 @@ impl Refusal {
 
     /// Whether the refusal is due to the node's current state. A pod whose restart policy allows it
     /// waits for that to change.
-    pub(crate) fn is_temporary(&self) -> bool {
+    pub fn is_temporary(&self) -> bool {
         is_temporary(self.reason)
     }
 }
 
 /// See [`Refusal::is_temporary`].
-pub(crate) fn is_temporary(reason: Reason) -> bool {
+pub fn is_temporary(reason: Reason) -> bool {
     matches!(reason, Reason::ProviderUnavailable | Reason::InsufficientResources)
 }
 
@@ -153,12 +149,12 @@ pub fn grace_period(pod: &v1::Pod) -> Duration {
     let from_spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     let annotations = pod.metadata.as_ref().map(|metadata| &metadata.annotations);
     let requested = annotations
-        .and_then(|annotations| annotations.get(DELETION_GRACE_ANNOTATION)?.parse::<u32>().ok());
+        .and_then(|annotations| annotations.get(annotations::GRACE)?.parse::<u32>().ok());
     Duration::from_secs(requested.or(from_spec).unwrap_or(GRACE_PERIOD_SECONDS_DEFAULT).into())
 }
 
 /// Returns the signal that the request to stop the pod has chosen.
-pub(crate) fn stop_signal(pod: &v1::Pod) -> Option<i32> {
+pub fn stop_signal(pod: &v1::Pod) -> Option<i32> {
     let metadata =
         pod.metadata.as_ref().filter(|metadata| metadata.deletion_timestamp.is_none())?;
     let spec = pod.spec.as_ref().filter(|spec| RunState::of(spec) == Ok(RunState::Stopped))?;
@@ -192,8 +188,44 @@ pub struct Execution<'a> {
     pub failures_before: u32,
 }
 
+/// The role of a container in its pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Runs to completion before the main containers.
+    Init,
+    /// Starts before the main containers and stops after them.
+    Sidecar,
+    /// Runs the pod's workload.
+    Main,
+    /// Was added for debugging. It runs once, and has no effect on the pod's phase.
+    Ephemeral,
+}
+
+impl Role {
+    /// Returns the role of an entry of `initContainers`.
+    fn for_init_container(container: &v1::Container) -> Self {
+        if container.restart_policy == "Always" { Self::Sidecar } else { Self::Init }
+    }
+
+    /// Whether the container is an entry of `initContainers`.
+    pub fn is_init(self) -> bool {
+        matches!(self, Self::Init | Self::Sidecar)
+    }
+
+    /// Returns the effective restart policy of this role, given the pod's policy.
+    pub fn restart_policy(self, pod_policy: RestartPolicy) -> RestartPolicy {
+        match (self, pod_policy) {
+            (Self::Ephemeral, _) => RestartPolicy::Never,
+            (Self::Sidecar, _) => RestartPolicy::Always,
+            // An init container only needs to succeed once.
+            (Self::Init, RestartPolicy::Always) => RestartPolicy::OnFailure,
+            (Self::Init | Self::Main, pod_policy) => pod_policy,
+        }
+    }
+}
+
 /// The containers of a pod, in start order.
-pub(crate) fn containers(spec: &v1::PodSpec) -> impl Iterator<Item = (Role, &v1::Container)> {
+pub fn containers(spec: &v1::PodSpec) -> impl Iterator<Item = (Role, &v1::Container)> {
     let init = spec
         .init_containers
         .iter()
@@ -203,7 +235,7 @@ pub(crate) fn containers(spec: &v1::PodSpec) -> impl Iterator<Item = (Role, &v1:
 }
 
 /// The container of that name.
-pub(crate) fn find_container<'a>(spec: &'a v1::PodSpec, name: &str) -> Option<&'a v1::Container> {
+pub fn find_container<'a>(spec: &'a v1::PodSpec, name: &str) -> Option<&'a v1::Container> {
     containers(spec).map(|(_, container)| container).find(|container| container.name == name)
 }
 
@@ -218,7 +250,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
     let (role, container) = entry.unwrap_or((Role::Main, &default_container));
     let has_own_link = !matches!(class(spec)?, SandboxClass::Process | SandboxClass::Remote)
         && container::network(spec) != boss_sandbox::container::Network::Host;
-    if !has_own_link && crate::network::bandwidth::limit_of(spec).is_some() {
+    if !has_own_link && boss_node_host::pod_network::bandwidth_limit(spec).is_some() {
         return Err(invalid("networkBandwidth cannot be limited on the host network or remotely"));
     }
     let workload = match class(spec)? {
@@ -275,7 +307,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
 }
 
 /// Returns the contents of a downward API file.
-pub fn downward_api_file(
+pub(crate) fn downward_api_file(
     pod: &v1::Pod,
     node: Node<'_>,
     file: &v1::DownwardApiFile,

@@ -20,7 +20,7 @@ use boss_proto::{hibernation, ids::Uid, intent::PodPhase, lifetime, v1};
 use boss_sandbox::spec::Limits;
 use tokio::sync::watch;
 
-pub(crate) use self::manager::MemoryManager;
+pub use self::manager::MemoryManager;
 use self::policy::Headroom;
 
 /// The interval between starts while memory is short.
@@ -62,7 +62,7 @@ impl Measurement {
 
 impl MemoryState {
     /// Records the current object of a pod, or its deletion.
-    pub(crate) fn track(&self, uid: &Uid, pod: Option<&Arc<v1::Pod>>) {
+    pub fn track(&self, uid: &Uid, pod: Option<&Arc<v1::Pod>>) {
         if pod.is_none_or(|pod| hibernation::is_requested(pod)) {
             self.wakes().remove(uid);
         }
@@ -80,12 +80,12 @@ impl MemoryState {
     }
 
     /// The memory that swapping can free.
-    pub(crate) fn swappable_bytes(&self) -> u64 {
+    pub fn swappable_bytes(&self) -> u64 {
         self.0.measurement.borrow().swappable_bytes
     }
 
     /// While memory is short, spaces out the starts of containers that can exceed their request.
-    pub(crate) async fn delay_start(&self, limits: &Limits) {
+    pub async fn delay_start(&self, limits: &Limits) {
         let is_guaranteed = limits.memory_bytes_max.is_some_and(|limit| {
             limits.memory_bytes_requested.is_none_or(|request| request >= limit)
         });
@@ -101,7 +101,7 @@ impl MemoryState {
 
     /// Checks whether a pod's checkpoint of `bytes` fits beside those that are being restored. If not,
     /// the manager tries to make room, and the result is the number of checks that have failed.
-    pub(crate) fn delay_wake(&self, uid: &Uid, bytes: u64, restoring_bytes: u64) -> Option<u32> {
+    pub fn delay_wake(&self, uid: &Uid, bytes: u64, restoring_bytes: u64) -> Option<u32> {
         let previous = self.wakes().remove(uid).unwrap_or_default();
         let Measurement { headroom, swappable_bytes, .. } = *self.0.measurement.borrow();
         let needed_bytes = headroom.needed_to_restore(bytes);

@@ -2,6 +2,7 @@
 //! Prometheus. Decision 0162 explains the design.
 
 mod cadvisor;
+mod config;
 pub(super) mod disk;
 mod history;
 pub(super) mod interfaces;
@@ -15,35 +16,49 @@ mod starts;
 
 use std::{io, sync::Arc};
 
-use boss_base::tasks::{OnExit, Tasks};
-use boss_proto::quantity::Amounts;
+use boss_base::{
+    clock::Clock,
+    tasks::{OnExit, Tasks},
+};
+use boss_proto::{
+    ids::{NodeName, Uid},
+    quantity::Amounts,
+};
+use futures_util::future::BoxFuture;
 
-pub(crate) use self::{
-    recorder::UsageRecorder,
+pub(crate) use self::recorder::UsageRecorder;
+pub use self::{
+    config::{Metrics, read_config},
     starts::{PhaseTimer, count_image_request, count_restart},
 };
-use super::{Startup, sandbox_index::SandboxIndex};
-use crate::network::Networks;
+use super::sandbox_index::SandboxIndex;
+
+/// Returns the name of the host end of a pod's link.
+pub type LinkNames = Arc<dyn Fn(&Uid) -> Option<String> + Send + Sync>;
 
 /// Starts sampling, and the listener if it is configured. Fails if its address cannot be bound.
-pub(super) async fn start(
-    startup: &Startup,
-    index: &SandboxIndex,
-    networks: &Networks,
+pub fn start<'a>(
+    config: Option<&'a Metrics>,
+    node: &'a NodeName,
+    index: &'a SandboxIndex,
+    link_names: LinkNames,
     capacity: Amounts,
-    tasks: &Tasks,
-) -> io::Result<()> {
-    index.usage.set_networks(networks.clone());
-    if let Some(config) = &startup.config.metrics {
-        let node = cadvisor::Node { name: startup.config.name.to_string(), capacity };
-        listener::start(config, node, index.usage.clone(), tasks).await?;
-    }
-    let sampler = sampler::Sampler { index: index.clone(), clock: Arc::clone(&startup.clock) };
-    // Separate tasks, so that a slow guest or a large directory tree delays no other samples.
-    spawn(tasks, "host usage", sampler.clone().run_host());
-    spawn(tasks, "guest usage", sampler.run_guests());
-    spawn(tasks, "disk usage", disk::run(index.clone()));
-    Ok(())
+    clock: &'a Arc<dyn Clock>,
+    tasks: &'a Tasks,
+) -> BoxFuture<'a, io::Result<()>> {
+    Box::pin(async move {
+        index.usage.set_link_names(link_names);
+        if let Some(config) = config {
+            let node = cadvisor::Node { name: node.to_string(), capacity };
+            listener::start(config, node, index.usage.clone(), tasks).await?;
+        }
+        let sampler = sampler::Sampler { index: index.clone(), clock: Arc::clone(clock) };
+        // Separate tasks, so that a slow guest or a large directory tree delays no other samples.
+        spawn(tasks, "host usage", sampler.clone().run_host());
+        spawn(tasks, "guest usage", sampler.run_guests());
+        spawn(tasks, "disk usage", disk::run(index.clone()));
+        Ok(())
+    })
 }
 
 fn spawn(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {

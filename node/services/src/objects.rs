@@ -12,17 +12,17 @@ use boss_proto::{
 };
 use bytes::Bytes;
 
-use crate::agent::config_error::ConfigError;
+use crate::config_error::ConfigError;
 
 /// The data of an object, by key.
-pub(crate) type Content = BTreeMap<String, Bytes>;
+pub type Content = BTreeMap<String, Bytes>;
 
 /// The fetched objects; `None` for one that does not exist.
-pub(crate) type FetchedObjects = BTreeMap<Key, Option<Content>>;
+pub type FetchedObjects = BTreeMap<Key, Option<Content>>;
 
 /// How a container starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Start {
+pub enum Start {
     /// Its program is started, and waits for all of its inputs.
     New,
     /// Its saved processes continue. Like a running container, it does without the sources of its
@@ -31,23 +31,26 @@ pub(crate) enum Start {
 }
 
 /// A reference to a Secret or ConfigMap, or to one of its keys.
-pub(crate) struct Reference<'a> {
-    pub(crate) kind: Kind,
-    pub(crate) name: &'a str,
+pub struct Reference<'a> {
+    /// Secret or ConfigMap.
+    pub kind: Kind,
+    /// The object's name in the pod's namespace.
+    pub name: &'a str,
     /// `None` for the whole object.
-    pub(crate) key: Option<&'a str>,
-    pub(crate) optional: bool,
+    pub key: Option<&'a str>,
+    /// Whether the object or key may be missing.
+    pub optional: bool,
 }
 
 impl Reference<'_> {
     /// Returns the error for a missing key.
-    pub(crate) fn missing_key_error(&self, key: &str) -> ConfigError {
+    pub fn missing_key_error(&self, key: &str) -> ConfigError {
         ConfigError::NoKey { kind: self.kind, name: self.name.to_owned(), key: key.to_owned() }
     }
 }
 
 /// Fetches all objects that the pod references.
-pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<FetchedObjects, ConfigError> {
+pub async fn read(client: &Client, pod: &v1::Pod) -> Result<FetchedObjects, ConfigError> {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     let Some(spec) = &pod.spec else { return Ok(FetchedObjects::new()) };
     let mut fetched = FetchedObjects::new();
@@ -59,7 +62,7 @@ pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<FetchedObject
 }
 
 /// Fetches one object; `None` if it does not exist.
-pub(crate) async fn read_one(client: &Client, key: &Key) -> Result<Option<Content>, ConfigError> {
+pub async fn read_one(client: &Client, key: &Key) -> Result<Option<Content>, ConfigError> {
     match client.get(key).await {
         Ok(object) => Ok(Some(content(object))),
         Err(ClientError::NotFound(_)) => Ok(None),
@@ -79,7 +82,7 @@ fn content(object: Object) -> Content {
 }
 
 /// Looks up the referenced object. Returns `None` if it is missing and optional.
-pub(crate) fn lookup<'f>(
+pub fn lookup<'f>(
     namespace: &str,
     reference: &Reference<'_>,
     fetched: &'f FetchedObjects,

@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use boss_base::clock::SystemClock;
+use boss_node_host::volumes::VOLUMES_DIR;
+use boss_node_runtime::{Error, Paused, monitored::container_root};
 use boss_proto::{ids::Uid, intent::Reason};
 use boss_sandbox::checkpoint;
 
-use super::{VOLUMES_DIR, freezes::Freeze, sandbox::Sandbox, sandbox_index::SandboxIndex};
-use crate::runtime::{Error, Paused, monitored::container_root};
+use super::{freezes::Freeze, sandbox::Sandbox, sandbox_index::SandboxIndex};
 
 /// The state of one pod.
 pub(crate) struct PodExport {
@@ -85,7 +86,7 @@ impl SandboxIndex {
 }
 
 /// Returns the directory of a pod's volumes on disk, given that of all sandboxes.
-pub(super) fn volumes_dir(sandboxes: &std::path::Path, uid: &Uid) -> PathBuf {
+pub fn volumes_dir(sandboxes: &std::path::Path, uid: &Uid) -> PathBuf {
     sandboxes.with_file_name(VOLUMES_DIR).join(uid.as_str())
 }
 

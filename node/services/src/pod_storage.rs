@@ -3,6 +3,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use boss_base::clock::Clock;
+use boss_node_host::{
+    disk::{Item, Owner, Scope, Store, unlinked},
+    volumes::Volumes,
+};
 use boss_proto::{disk::DataKind, ids::Uid};
 use boss_sandbox::{checkpoint, logs};
 use futures_util::future::BoxFuture;
@@ -11,10 +15,6 @@ use super::{
     sandbox::Sandbox,
     sandbox_index::{PodEntry, Residence, SandboxIndex},
 };
-use crate::{
-    disk::{Item, Owner, Scope, Store, unlinked},
-    volumes::Volumes,
-};
 
 /// A smaller log is worth more than its space.
 const REMOVABLE_LOG_BYTES_MIN: u64 = 64 << 10;
@@ -22,12 +22,15 @@ const NOTICE: &str = "[boss: the log was removed: the node needed the disk space
 
 /// The data of this node's pods.
 #[derive(Clone)]
-pub(super) struct PodStorage {
-    pub(super) index: SandboxIndex,
-    pub(super) volumes: Volumes,
+pub struct PodStorage {
+    /// Lists the pods.
+    pub index: SandboxIndex,
+    /// Holds their volumes.
+    pub volumes: Volumes,
     /// The directory of all sandboxes.
-    pub(super) sandboxes: PathBuf,
-    pub(super) clock: Arc<dyn Clock>,
+    pub sandboxes: PathBuf,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
 }
 
 impl Store for PodStorage {

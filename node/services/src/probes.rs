@@ -13,15 +13,17 @@ mod url;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
+use boss_node_runtime::guest::Guest;
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use crate::{agent::freezes::Freezes, runtime::guest::Guest};
+use crate::freezes::Freezes;
 use checks::{Kind, Probe};
 use error::{Error, Failure};
 use thresholds::{ThresholdCounter, Verdict};
 
-pub(crate) use checks::Checks;
-pub(crate) use prober::pre_stop;
+pub use checks::Checks;
+pub use prober::pre_stop;
 
 /// A postStart hook that takes longer than this is considered hung.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -32,30 +34,31 @@ const EXTRA_PROBE_DELAY: Duration = Duration::from_millis(10);
 
 /// The probe state of a running container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Health {
+pub struct Health {
     /// The container is ready for requests.
-    pub(crate) is_ready: bool,
+    pub is_ready: bool,
     /// The container has passed its postStart hook and startup probe.
-    pub(crate) has_started: bool,
+    pub has_started: bool,
     /// The postStart hook is running.
-    pub(crate) is_in_hook: bool,
+    pub is_in_hook: bool,
     /// The latest reason why the container is not started or not ready.
-    pub(crate) problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 /// A running container, as the target of probes and hooks.
 #[derive(Clone)]
-pub(crate) struct ProbeTarget {
-    pub(crate) guest: Arc<dyn Guest>,
+pub struct ProbeTarget {
+    /// Runs commands and dials ports in the container.
+    pub guest: Arc<dyn Guest>,
     /// Unix time in microseconds.
-    pub(crate) started_at_us: u64,
+    pub started_at_us: u64,
     /// The addresses that the container listens on, as seen from inside it.
-    pub(crate) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
 }
 
 /// A change in a container's probe state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ProbeEvent {
+pub enum ProbeEvent {
     /// The postStart hook has succeeded.
     HookSucceeded,
     /// The container has started up.
@@ -70,6 +73,7 @@ pub(crate) enum ProbeEvent {
     Unhealthy {
         /// The reason for the event.
         reason: &'static str,
+        /// The failure of the probe or hook.
         message: String,
         /// The probe's grace period, if it overrides the pod's.
         grace: Option<Duration>,
@@ -77,35 +81,38 @@ pub(crate) enum ProbeEvent {
 }
 
 /// Runs all probes and the postStart hook for one execution of a container.
-pub(crate) struct ProbeWorker {
-    pub(crate) target: ProbeTarget,
-    pub(crate) checks: Arc<Checks>,
+pub struct ProbeWorker {
+    /// The container to probe.
+    pub target: ProbeTarget,
+    /// Its probes and hooks.
+    pub checks: Arc<Checks>,
     /// The health at the start of the worker.
-    pub(crate) initial: Health,
+    pub initial: Health,
     /// A previous agent started the container.
-    pub(crate) is_adopted: bool,
+    pub is_adopted: bool,
     /// Probe results are ignored while any container of the pod is frozen.
-    pub(crate) freezes: Freezes,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub freezes: Freezes,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
 }
 
 impl Health {
     /// The health of a container that has just been started.
-    pub(crate) fn at_start(checks: &Checks) -> Self {
+    pub fn at_start(checks: &Checks) -> Self {
         let has_started = checks.post_start.is_none() && checks.startup.is_none();
         let is_ready = has_started && checks.readiness.is_none();
         Self { is_ready, has_started, is_in_hook: checks.has_post_start(), problem: None }
     }
 
     /// The value of `readinessFailure` in the container's status.
-    pub(crate) fn readiness_failure(&self, checks: &Checks) -> String {
+    pub fn readiness_failure(&self, checks: &Checks) -> String {
         let is_reported =
             checks.readiness.as_ref().is_some_and(|probe| probe.start_period.is_some());
         self.problem.clone().filter(|_| is_reported && self.has_started).unwrap_or_default()
     }
 
     /// Applies a probe event.
-    pub(crate) fn apply_event(&mut self, event: &ProbeEvent, checks: &Checks) {
+    pub fn apply_event(&mut self, event: &ProbeEvent, checks: &Checks) {
         // Events only occur once the hook has finished.
         self.is_in_hook = false;
         match event {
@@ -134,11 +141,13 @@ impl Health {
 impl ProbeWorker {
     /// Runs until the container must be stopped or no probe is left. The caller drops the future
     /// when the container exits.
-    pub(crate) async fn run(self, events: mpsc::Sender<ProbeEvent>) {
-        if !self.initial.has_started && !self.wait_for_startup(&events).await {
-            return;
-        }
-        tokio::join!(self.watch_readiness(&events), self.watch_liveness(&events));
+    pub fn run(self, events: mpsc::Sender<ProbeEvent>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if !self.initial.has_started && !self.wait_for_startup(&events).await {
+                return;
+            }
+            tokio::join!(self.watch_readiness(&events), self.watch_liveness(&events));
+        })
     }
 
     async fn wait_for_startup(&self, events: &mpsc::Sender<ProbeEvent>) -> bool {

@@ -17,9 +17,9 @@ const DOCKERCFG_KEY: &str = ".dockercfg";
 
 /// The result of reading a pod's pull secrets.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct PullSecrets {
+pub struct PullSecrets {
     /// The credentials of each usable secret, in the pod's order.
-    pub(crate) credentials: Vec<Credentials>,
+    pub credentials: Vec<Credentials>,
     /// The errors of the other secrets. Many images need no credentials, so these are only reported
     /// when a pull fails.
     pub(crate) errors: Vec<String>,
@@ -41,7 +41,7 @@ enum PullSecretError {
 }
 
 /// Reads the secrets that the pod names.
-pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> PullSecrets {
+pub async fn read(client: &Client, pod: &v1::Pod) -> PullSecrets {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     let Some(spec) = &pod.spec else { return PullSecrets::default() };
     let lookups = references::pull_secrets(namespace, spec).map(|key| async move {
@@ -60,7 +60,7 @@ pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> PullSecrets {
 
 impl PullSecrets {
     /// Appends the problems of the pull secrets to the message of a failed pull.
-    pub(crate) fn append_errors(&self, message: String) -> String {
+    pub fn append_errors(&self, message: String) -> String {
         if self.errors.is_empty() {
             return message;
         }

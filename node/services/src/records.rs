@@ -18,6 +18,7 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::Client;
+use boss_node_host::disk::{Item, Ledger, Owner, Scope, Store};
 use boss_proto::{
     builds::STEP_CONTAINER,
     disk::DataKind,
@@ -30,7 +31,6 @@ use prost::Message;
 use tokio::sync::Notify;
 
 use self::segments::Segments;
-use crate::disk::{Item, Ledger, Owner, Scope, Store};
 
 /// The directory of all records, in the state directory.
 const DIR: &str = "history";
@@ -46,7 +46,7 @@ const CLOCK_SKEW_MS: u64 = 3_600_000;
 
 /// The records on this node. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Records {
+pub struct Records {
     segments: Arc<Segments>,
     sandboxes: PathBuf,
     spooled: Arc<Notify>,
@@ -55,7 +55,8 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    pub(crate) fn new(
+    /// Uses the records in `state_dir`, and captures new ones from `sandboxes`.
+    pub fn new(
         state_dir: &Path,
         sandboxes: &Path,
         ledger: &Ledger,
@@ -71,7 +72,7 @@ impl Records {
     }
 
     /// Starts replicating and pruning.
-    pub(crate) fn start(&self, client: Client, tasks: &Tasks) {
+    pub fn start(&self, client: Client, tasks: &Tasks) {
         self.ledger.add_store(self.clone());
         let work = tasks.token().run_until_cancelled_owned(Box::pin(self.clone().run(client)));
         tasks.spawn("sandbox records", OnExit::Log, async move {
@@ -80,7 +81,7 @@ impl Records {
     }
 
     /// Adds the current state of a pod to the spool. It waits for no server.
-    pub(crate) async fn save(&self, uid: &Uid, pod: Option<Arc<v1::Pod>>, is_final: bool) {
+    pub async fn save(&self, uid: &Uid, pod: Option<Arc<v1::Pod>>, is_final: bool) {
         let dir = self.sandboxes.join(uid.as_str());
         let saved = self.blocking(move |Self { segments, ledger, clock, .. }| {
             let Some(record) = capture::capture(&dir) else { return Ok(()) };

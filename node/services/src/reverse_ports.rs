@@ -10,6 +10,7 @@ use std::{
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_guest::server::Connection;
+use boss_node_runtime::guest::{self, DialError, Listener};
 use boss_proto::ids::Uid;
 use boss_sandbox::files::{self, Plan};
 use tokio::{
@@ -19,7 +20,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{sandbox::Sandbox, sandbox_index::SandboxIndex};
-use crate::runtime::guest::{self, DialError, Listener};
 
 /// How long a port stays open after its last stream has broken.
 const LINGER: Duration = Duration::from_secs(60);
@@ -35,11 +35,11 @@ const PENDING_MAX: usize = 16;
 
 type Ports = BTreeMap<(Uid, u16), Arc<Port>>;
 /// A connection, with its share of [`CONNECTIONS_MAX`].
-type Pending = (Connection, OwnedSemaphorePermit);
+pub(crate) type Pending = (Connection, OwnedSemaphorePermit);
 
 /// The ports of all pods. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct ReversePorts(watch::Sender<Ports>);
+pub struct ReversePorts(watch::Sender<Ports>);
 
 /// One port of one pod.
 pub(super) struct Port {
@@ -96,7 +96,7 @@ impl ReversePorts {
     }
 
     /// Hands a pending connection to the port's owner.
-    pub(super) fn take(
+    pub(crate) fn take(
         &self,
         pod: &Uid,
         number: u16,
@@ -117,7 +117,7 @@ impl ReversePorts {
     }
 
     /// Waits briefly until the pod has forwards for these comma-separated ports.
-    pub(super) async fn wait_for(&self, pod: &Uid, numbers: &str) {
+    pub async fn wait_for(&self, pod: &Uid, numbers: &str) {
         let has_all = |ports: &Ports| {
             let mut numbers =
                 numbers.split(',').take(PORTS_PER_POD_MAX).flat_map(str::parse::<u16>);
@@ -128,7 +128,7 @@ impl ReversePorts {
 
     /// Runs the start of a sandbox, and listens before it returns. In a [prepared
     /// network](prepared_network) it listens before the first process runs.
-    pub(super) async fn around_start<T, E>(
+    pub async fn around_start<T, E>(
         &self,
         sandbox: &Sandbox,
         start: impl Future<Output = Result<T, E>>,
@@ -153,7 +153,7 @@ impl ReversePorts {
     }
 
     /// Opens the pod's ports in a sandbox that has just started.
-    pub(super) async fn listen_all(&self, sandbox: &Sandbox) {
+    pub async fn listen_all(&self, sandbox: &Sandbox) {
         let ports = of_pod(&self.0.borrow(), &sandbox.id.pod_uid());
         let (running, mut finished) = mpsc::channel::<()>(1);
         for port in ports {

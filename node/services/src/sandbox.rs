@@ -2,12 +2,11 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
+use boss_node_runtime::{Runtime, guest::Guest};
 use boss_sandbox::{
     SandboxId,
     control::{self, Connection},
 };
-
-use crate::runtime::{Runtime, guest::Guest};
 
 /// A sandbox and the provider that runs it.
 #[derive(Clone)]
@@ -28,12 +27,12 @@ impl Sandbox {
     }
 
     /// The directory with its log, its commands and its monitor's socket.
-    pub(crate) fn dir(&self) -> Option<PathBuf> {
+    pub fn dir(&self) -> Option<PathBuf> {
         self.runtime.description().dir(&self.id)
     }
 
     /// Whether a command is running in the sandbox, whichever agent started it.
-    pub(crate) fn has_running_command(&self) -> bool {
+    pub fn has_running_command(&self) -> bool {
         self.dir().is_some_and(|dir| boss_sandbox::commands::any_running(&dir))
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::{
     activity::{Activity, BusyGuard, WakeError},
     builds::Masker,
-    engine::stopped_files,
+    file_access::FileRequest,
     freezes::Freezes,
     memory::MemoryState,
     metrics::UsageRecorder,
@@ -21,13 +21,13 @@ use super::{
 };
 
 /// The number of executions kept per container: the current one, and earlier ones for their logs.
-pub(crate) fn executions_kept(keeps_files: bool) -> usize {
+pub fn executions_kept(keeps_files: bool) -> usize {
     if keeps_files { 8 } else { 2 }
 }
 
 /// The place where the processes of a pod are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Residence {
+pub enum Residence {
     /// The pod is not hibernated.
     #[default]
     InMemory,
@@ -43,24 +43,24 @@ pub struct PodEntry {
     /// The executions that are kept, oldest first.
     pub attempts: Vec<Sandbox>,
     /// The name of the default container.
-    pub main: String,
+    pub(crate) main: String,
     /// The containers that will not run again.
-    pub ended: BTreeSet<String>,
+    pub(crate) ended: BTreeSet<String>,
     /// Whether no container of the pod will run again.
     pub is_finished: bool,
     /// Whether the pod's files are being removed.
-    pub is_deleted: bool,
+    pub(crate) is_deleted: bool,
     /// The pod's `keepFilesOnRestart`.
-    pub keeps_files: bool,
+    pub(crate) keeps_files: bool,
     /// Tracks the uses of the pod.
-    pub activity: Activity,
+    pub(crate) activity: Activity,
     /// The periods in which the pod was frozen for snapshots.
-    pub freezes: Freezes,
+    pub(crate) freezes: Freezes,
     pub(crate) residence: Residence,
     /// Whether a restored cluster does not know the pod.
     pub(crate) is_orphan: bool,
     /// The sandboxes that hold the pod's files from another node until its first execution.
-    pub(crate) imported: Vec<Sandbox>,
+    pub imported: Vec<Sandbox>,
     /// The values to mask in the output of a build step. `None` unless this agent has prepared one.
     pub(crate) build_secrets: Option<Masker>,
 }
@@ -70,15 +70,15 @@ pub struct PodEntry {
 pub struct SandboxIndex {
     pods: Arc<Mutex<BTreeMap<Uid, watch::Sender<PodEntry>>>>,
     /// The recorded usage of the node and its pods.
-    pub(crate) usage: UsageRecorder,
+    pub usage: UsageRecorder,
     /// The measured memory of the node.
-    pub(crate) memory: MemoryState,
+    pub memory: MemoryState,
     /// The records of pods; unset on a simulated node.
-    pub(crate) records: Arc<OnceLock<crate::records::Records>>,
+    pub records: Arc<OnceLock<crate::records::Records>>,
     /// The ports of reverse forwards.
-    pub(crate) reverse_ports: ReversePorts,
+    pub reverse_ports: ReversePorts,
     /// Asks the engine for the files of stopped containers.
-    pub(crate) file_requests: Arc<OnceLock<mpsc::Sender<stopped_files::Request>>>,
+    pub file_requests: Arc<OnceLock<mpsc::Sender<FileRequest>>>,
 }
 
 impl PodEntry {
@@ -92,7 +92,7 @@ impl PodEntry {
     }
 
     /// The sandbox that holds a container's files and log from another node.
-    pub(crate) fn imported_files(&self, container: &str) -> Option<&Sandbox> {
+    pub fn imported_files(&self, container: &str) -> Option<&Sandbox> {
         self.imported.iter().find(|sandbox| match container {
             "" => sandbox.id.attempt == SandboxId::CREATED,
             name => sandbox.container == name,
@@ -108,7 +108,7 @@ impl PodEntry {
 
 impl SandboxIndex {
     /// Adds a pod, which may have no execution yet.
-    pub(crate) fn register(&self, uid: &Uid, keeps_files: bool) {
+    pub fn register(&self, uid: &Uid, keeps_files: bool) {
         self.modify_entry(uid, |entry| entry.keeps_files = keeps_files);
     }
 
@@ -132,21 +132,24 @@ impl SandboxIndex {
     }
 
     /// Records that the container will not run again.
-    pub(crate) fn end_container(&self, uid: &Uid, container: &str) {
+    pub fn end_container(&self, uid: &Uid, container: &str) {
         self.modify_entry(uid, |entry| {
             entry.ended.insert(container.to_owned());
         });
     }
 
-    pub(crate) fn set_residence(&self, uid: &Uid, residence: Residence) {
+    /// Records whether the pod's processes are in memory or on disk.
+    pub fn set_residence(&self, uid: &Uid, residence: Residence) {
         self.modify_entry(uid, |entry| entry.residence = residence);
     }
 
-    pub(crate) fn set_orphan(&self, uid: &Uid, is_orphan: bool) {
+    /// Records whether a restored cluster does not know the pod.
+    pub fn set_orphan(&self, uid: &Uid, is_orphan: bool) {
         self.modify_entry(uid, |entry| entry.is_orphan = is_orphan);
     }
 
-    pub(crate) fn set_imported(&self, uid: &Uid, sandbox: Sandbox) {
+    /// Records a sandbox that holds files from another node.
+    pub fn set_imported(&self, uid: &Uid, sandbox: Sandbox) {
         self.modify_entry(uid, |entry| {
             entry.imported.retain(|existing| existing.id != sandbox.id);
             entry.imported.push(sandbox);
@@ -164,13 +167,13 @@ impl SandboxIndex {
     }
 
     /// Must be called before the first of the pod's files is removed.
-    pub(crate) fn begin_deletion(&self, uid: &Uid) {
+    pub fn begin_deletion(&self, uid: &Uid) {
         self.modify_entry(uid, |entry| entry.is_deleted = true);
     }
 
     /// Whether the pod's files may have been removed. An operation that sees `false` after it has
     /// finished did not race with their removal.
-    pub(crate) fn is_deleted(&self, uid: &Uid) -> bool {
+    pub fn is_deleted(&self, uid: &Uid) -> bool {
         self.follow(uid).is_none_or(|entry| entry.borrow().is_deleted)
     }
 
@@ -204,22 +207,22 @@ impl SandboxIndex {
     }
 
     /// Begins a use of the pod once it is awake; an idle pod is woken.
-    pub async fn wake(&self, uid: &Uid) -> Result<BusyGuard, WakeError> {
+    pub(crate) async fn wake(&self, uid: &Uid) -> Result<BusyGuard, WakeError> {
         self.activity(uid).wake().await
     }
 
     /// Begins a use of the pod without waiting for it.
-    pub fn busy(&self, uid: &Uid) -> BusyGuard {
+    pub(crate) fn busy(&self, uid: &Uid) -> BusyGuard {
         self.activity(uid).busy()
     }
 
     /// The activity tracker of a pod; a detached one if the pod never ran here.
-    pub(crate) fn activity(&self, uid: &Uid) -> Activity {
+    pub fn activity(&self, uid: &Uid) -> Activity {
         self.follow(uid).map(|entry| entry.borrow().activity.clone()).unwrap_or_default()
     }
 
     /// The freezes of a pod; empty if the pod never ran here.
-    pub(crate) fn freezes(&self, uid: &Uid) -> Freezes {
+    pub fn freezes(&self, uid: &Uid) -> Freezes {
         self.follow(uid).map(|entry| entry.borrow().freezes.clone()).unwrap_or_default()
     }
 
@@ -268,8 +271,9 @@ impl SandboxIndex {
 
 #[cfg(test)]
 mod tests {
+    use boss_node_runtime::fake::FakeRuntime;
+
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
 
     #[test]
     fn two_executions_of_each_container_are_kept() {

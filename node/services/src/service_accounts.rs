@@ -26,7 +26,7 @@ use boss_proto::{
 use futures_util::{StreamExt, stream};
 use tokio::sync::Notify;
 
-use crate::agent::config_error::ConfigError;
+use crate::config_error::ConfigError;
 
 /// Bounds how long a token that was copied out of its pod stays usable.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
@@ -93,8 +93,10 @@ enum WriteReason {
     Renewal,
 }
 
+/// The reason why a pod has no token.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
     #[error("{0}")]
     Client(#[from] boss_client::Error),
     #[error("cannot write the token files: {0}")]
@@ -124,10 +126,7 @@ impl Accounts {
 
     /// Issues a token for the pod's service account, and returns the environment variable that
     /// points to its directory. Returns `None` if the pod names no account.
-    pub(crate) async fn issue(
-        &self,
-        pod: &v1::Pod,
-    ) -> Result<Option<(String, String)>, ConfigError> {
+    pub async fn issue(&self, pod: &v1::Pod) -> Result<Option<(String, String)>, ConfigError> {
         let Some((uid, account)) = token_account(pod) else { return Ok(None) };
         let name = account.name.clone();
         self.track(uid.clone(), account.clone());
@@ -143,7 +142,7 @@ impl Accounts {
 
     /// Adopts a pod that a previous agent started. Its token is of unknown age, so it is renewed
     /// immediately.
-    pub(crate) fn adopt(&self, pod: &v1::Pod) {
+    pub fn adopt(&self, pod: &v1::Pod) {
         if let Some((uid, account)) = token_account(pod) {
             self.lock().insert(uid, TokenEntry { account, renew_at: Duration::ZERO });
             self.0.wakeup.notify_one();
@@ -151,7 +150,7 @@ impl Accounts {
     }
 
     /// Removes the token of a pod that has nothing running.
-    pub(crate) fn remove_token(&self, uid: &Uid) {
+    pub fn remove_token(&self, uid: &Uid) {
         // A previous agent may have created the directory.
         if self.lock().remove(uid).is_some()
             || self.token_dirs(uid).iter().any(|dir| dir.path().exists())
@@ -162,7 +161,7 @@ impl Accounts {
 
     /// Removes the directories of all but the given pods, left by pods that were deleted while no
     /// agent ran. Must be called before any token is issued.
-    pub(crate) async fn remove_orphans(&self, pod_uids: BTreeSet<Uid>) {
+    pub async fn remove_orphans(&self, pod_uids: BTreeSet<Uid>) {
         let Settings { location, former_root, .. } = &self.0.settings;
         let roots = [location.root.clone(), former_root.clone()];
         let result = self.run_blocking(move || {

@@ -11,6 +11,7 @@ use std::{
 
 use boss_base::{backoff::Backoff, clock::Clock, tasks::Tasks};
 use boss_client::Client;
+use boss_node_images::Images;
 use boss_proto::{
     ids::{NodeName, Uid},
     v1::{
@@ -18,6 +19,7 @@ use boss_proto::{
         to_node::Body as ToNodeBody,
     },
 };
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval, interval_at, timeout},
@@ -27,10 +29,9 @@ use tonic::Streaming;
 
 use super::{
     sandbox_index::SandboxIndex,
-    streams::{self, Connections, StreamContext, from_node},
+    streams::{self, Connections, StreamContext, from_node, network::PodNetworks},
     volumes::claims::NodeClaims,
 };
-use crate::artifacts::Images;
 
 /// The capacity of the outbound queue.
 const OUTBOUND_MAX: usize = 16;
@@ -66,9 +67,9 @@ pub struct Sessions {
     /// The node's PersistentVolumeClaims; `None` on a simulated node.
     pub claims: Option<NodeClaims>,
     /// The node's usage ledger; `None` on a simulated node.
-    pub(crate) accounting: Option<crate::accounting::Accounting>,
+    pub accounting: Option<crate::accounting::Accounting>,
     /// The node's network; a simulated node has none.
-    pub network: Option<streams::network::NodeNetwork>,
+    pub network: Option<Arc<dyn PodNetworks>>,
     /// Receives the server of each session that opens.
     pub connected: tokio::sync::watch::Sender<Option<boss_client::Endpoint>>,
     /// The clock.
@@ -106,20 +107,22 @@ impl SessionEnd {
 
 impl Sessions {
     /// Runs one session after another, until cancelled.
-    pub async fn run(self) {
-        let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
-        loop {
-            self.client.pause_over().await;
-            let session = self.client.session();
-            let started_at = self.clock.monotonic();
-            let end = self.run_session(&session).await;
-            if end.was_stable(self.clock.monotonic().saturating_sub(started_at)) {
-                backoff.reset();
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
+            loop {
+                self.client.pause_over().await;
+                let session = self.client.session();
+                let started_at = self.clock.monotonic();
+                let end = self.run_session(&session).await;
+                if end.was_stable(self.clock.monotonic().saturating_sub(started_at)) {
+                    backoff.reset();
+                }
+                tracing::info!(server = %session.server(), reason = %end, "the session ended; opening another");
+                session.mark_bad();
+                tokio::time::sleep(backoff.next_delay(&*self.clock)).await;
             }
-            tracing::info!(server = %session.server(), reason = %end, "the session ended; opening another");
-            session.mark_bad();
-            tokio::time::sleep(backoff.next_delay(&*self.clock)).await;
-        }
+        })
     }
 
     async fn run_session(&self, session: &boss_client::Session) -> SessionEnd {
@@ -210,7 +213,7 @@ impl<'a> OpenSession<'a> {
                     sessions.client.clone(),
                     sessions.images.clone(),
                 )
-                .with_networks(sessions.network.as_ref().map(|network| network.networks.clone())),
+                .with_networks(sessions.network.clone()),
                 index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),

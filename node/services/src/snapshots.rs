@@ -14,6 +14,10 @@ use std::{
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Session};
+use boss_node_images::{
+    Credentials, Digest, Error, ImageGuard, Images, Incoming, Originals, Peers, REVIEW_UIDS_MAX,
+    Reference, check_architecture,
+};
 use boss_proto::{
     ids::ServerId,
     image::copy_name,
@@ -25,14 +29,10 @@ use tokio::sync::Mutex;
 use tokio_util::io::StreamReader;
 use tonic::{Code, transport::Channel};
 
-use crate::{
-    artifacts::{
-        Credentials, Digest, Error, ImageGuard, Images, Incoming, Originals, Peers,
-        REVIEW_UIDS_MAX, Reference, check_architecture,
-    },
-    network::Networks,
-};
+use crate::PodNetworks;
 
+/// The file of a snapshot with memory that lists the DNS answers that its source has received.
+pub const RESOLVED_FILE: &str = "resolved.json";
 /// How often the node checks for snapshots that are no longer in use.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum interval between two reviews of the same unused snapshots. A review asks the servers
@@ -46,7 +46,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRIES_MAX: u32 = 40;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the retries take in all.
-pub(super) const RETRY_PERIOD: Duration = RETRY_DELAY.saturating_mul(RETRIES_MAX);
+pub const RETRY_PERIOD: Duration = RETRY_DELAY.saturating_mul(RETRIES_MAX);
 
 /// Fetches snapshots and imported images into the node's store. Cheap to clone.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct Fetcher {
     client: Client,
     images: Images,
     /// Provides the addresses that the source of a snapshot has resolved.
-    networks: Option<Networks>,
+    networks: Option<Arc<dyn PodNetworks>>,
 }
 
 impl Fetcher {
@@ -66,13 +66,13 @@ impl Fetcher {
 
     /// Makes snapshots with memory include the addresses that their source has resolved.
     #[must_use]
-    pub(super) fn with_networks(self, networks: Option<Networks>) -> Self {
+    pub(super) fn with_networks(self, networks: Option<Arc<dyn PodNetworks>>) -> Self {
         Self { networks, ..self }
     }
 
     /// Spawns the task that removes deleted snapshots. Must be called after the adopted sandboxes
     /// hold their images.
-    pub(super) fn start_reviews(&self, tasks: &Tasks) {
+    pub fn start_reviews(&self, tasks: &Tasks) {
         let fetcher = self.clone();
         let token = tasks.token();
         let reviews = async move {
@@ -97,74 +97,90 @@ impl Fetcher {
 
     /// Resolves an image name in a namespace. Fails if it is neither a snapshot nor imported on any
     /// node.
-    pub(super) async fn resolve(&self, namespace: &str, image: &str) -> Result<RemoteImage, Error> {
-        let request =
-            v1::ResolveImageRequest { namespace: namespace.to_owned(), image: image.to_owned() };
-        let mut retries = 0;
-        let resolved = loop {
-            match self.client.resolve_image(request.clone()).await {
-                // A node has the image, but its agent has not described it.
-                Err(boss_client::Error::Precondition(_)) if retries < RETRIES_MAX => retries += 1,
-                result => break result.map_err(|error| Error::Snapshot(error.to_string()))?,
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        };
-        Ok(RemoteImage {
-            request,
-            resolved,
-            session: self.client.session(),
-            channel: Mutex::new(None),
-            is_interrupted: Arc::default(),
+    pub fn resolve<'a>(
+        &'a self,
+        namespace: &'a str,
+        image: &'a str,
+    ) -> BoxFuture<'a, Result<RemoteImage, Error>> {
+        Box::pin(async move {
+            let request = v1::ResolveImageRequest {
+                namespace: namespace.to_owned(),
+                image: image.to_owned(),
+            };
+            let mut retries = 0;
+            let resolved = loop {
+                match self.client.resolve_image(request.clone()).await {
+                    // A node has the image, but its agent has not described it.
+                    Err(boss_client::Error::Precondition(_)) if retries < RETRIES_MAX => {
+                        retries += 1
+                    }
+                    result => break result.map_err(|error| Error::Snapshot(error.to_string()))?,
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            };
+            Ok(RemoteImage {
+                request,
+                resolved,
+                session: self.client.session(),
+                channel: Mutex::new(None),
+                is_interrupted: Arc::default(),
+            })
         })
     }
 
     /// Fetches a snapshot, after checking that the pod's credentials give access to its base image.
-    pub(super) async fn fetch_snapshot(
-        &self,
-        source: &RemoteImage,
-        credentials: &[Credentials],
-    ) -> Result<ImageGuard, Error> {
-        if let Some(content) = &source.resolved.content {
-            check_architecture(content)?;
-            if let Err(error) = self.images.check_base(content, credentials).await {
-                // The servers confirm a fork or a rollback, whose source has run on that image.
-                let v1::ResolveImageRequest { namespace, image } = &source.request;
-                self.resolve(namespace, &copy_name(image)).await.map_err(|_| error)?;
+    pub fn fetch_snapshot<'a>(
+        &'a self,
+        source: &'a RemoteImage,
+        credentials: &'a [Credentials],
+    ) -> BoxFuture<'a, Result<ImageGuard, Error>> {
+        Box::pin(async move {
+            if let Some(content) = &source.resolved.content {
+                check_architecture(content)?;
+                if let Err(error) = self.images.check_base(content, credentials).await {
+                    // The servers confirm a fork or a rollback, whose source has run on that image.
+                    let v1::ResolveImageRequest { namespace, image } = &source.request;
+                    self.resolve(namespace, &copy_name(image)).await.map_err(|_| error)?;
+                }
             }
-        }
-        let fetch = || self.images.fetch_snapshot(&source.resolved, source).boxed();
-        self.load_or(source, self.with_retries(source, &fetch)).await
+            let fetch = || self.images.fetch_snapshot(&source.resolved, source).boxed();
+            self.load_or(source, self.with_retries(source, &fetch)).await
+        })
     }
 
     /// Fetches the image that a sandbox from another node has run on, without a registry.
-    pub(super) async fn fetch_pinned(
-        &self,
-        namespace: &str,
-        name: &str,
-        digest: &Digest,
-    ) -> Result<ImageGuard, Error> {
-        if snapshots::name_of(name).is_none() {
-            let name = name.parse::<Reference>()?.at(digest.clone());
-            let source = self.resolve(namespace, &copy_name(&name)).await?;
-            let fetch = || self.images.fetch_copy(&name, &source.resolved, &source).boxed();
-            return self.with_retries(&source, &fetch).await;
-        }
-        let source = self.resolve(namespace, name).await?;
-        if source.resolved.content.iter().all(|content| content.digest != digest.as_str()) {
-            return Err(Error::NotFound(name.to_owned()));
-        }
-        let fetch = || self.images.fetch_snapshot(&source.resolved, &source).boxed();
-        self.with_retries(&source, &fetch).await
+    pub fn fetch_pinned<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        digest: &'a Digest,
+    ) -> BoxFuture<'a, Result<ImageGuard, Error>> {
+        Box::pin(async move {
+            if snapshots::name_of(name).is_none() {
+                let name = name.parse::<Reference>()?.at(digest.clone());
+                let source = self.resolve(namespace, &copy_name(&name)).await?;
+                let fetch = || self.images.fetch_copy(&name, &source.resolved, &source).boxed();
+                return self.with_retries(&source, &fetch).await;
+            }
+            let source = self.resolve(namespace, name).await?;
+            if source.resolved.content.iter().all(|content| content.digest != digest.as_str()) {
+                return Err(Error::NotFound(name.to_owned()));
+            }
+            let fetch = || self.images.fetch_snapshot(&source.resolved, &source).boxed();
+            self.with_retries(&source, &fetch).await
+        })
     }
 
     /// Fetches an image that was imported on another node.
-    pub(super) async fn fetch_imported(
-        &self,
-        name: &Reference,
-        source: &RemoteImage,
-    ) -> Result<ImageGuard, Error> {
-        let fetch = || self.images.fetch_imported(name, &source.resolved, source).boxed();
-        self.load_or(source, self.with_retries(source, &fetch)).await
+    pub fn fetch_imported<'a>(
+        &'a self,
+        name: &'a Reference,
+        source: &'a RemoteImage,
+    ) -> BoxFuture<'a, Result<ImageGuard, Error>> {
+        Box::pin(async move {
+            let fetch = || self.images.fetch_imported(name, &source.resolved, source).boxed();
+            self.load_or(source, self.with_retries(source, &fetch)).await
+        })
     }
 
     /// Repeats a fetch that was interrupted, because clients take `ErrImagePull` as a failed start.
@@ -273,7 +289,7 @@ impl Originals for Fetcher {
     ) -> BoxFuture<'a, Vec<Credentials>> {
         Box::pin(async move {
             match self.client.api::<v1::Pod>(namespace).get(pod).await {
-                Ok(pod) => super::engine::pull_secrets::read(&self.client, &pod).await.credentials,
+                Ok(pod) => crate::pull_secrets::read(&self.client, &pod).await.credentials,
                 Err(_) => Vec::new(),
             }
         })
@@ -322,7 +338,7 @@ impl ReviewSchedule {
 }
 
 /// An image that other nodes can provide.
-pub(super) struct RemoteImage {
+pub struct RemoteImage {
     request: v1::ResolveImageRequest,
     resolved: v1::ResolvedImage,
     session: Session,
@@ -334,7 +350,7 @@ pub(super) struct RemoteImage {
 
 impl RemoteImage {
     /// If keys are required, checks that the snapshot's source was verified with those only.
-    pub(super) fn check_keys(&self, required: &[String]) -> Result<(), Error> {
+    pub fn check_keys(&self, required: &[String]) -> Result<(), Error> {
         let keys = &self.resolved.image_keys;
         if required.is_empty()
             || (!keys.is_empty() && keys.iter().all(|key| required.contains(key)))
@@ -346,7 +362,7 @@ impl RemoteImage {
     }
 
     /// Whether this is the same image as the local `image`.
-    pub(super) fn is_same_as(&self, image: &ImageGuard) -> bool {
+    pub fn is_same_as(&self, image: &ImageGuard) -> bool {
         self.resolved
             .content
             .as_ref()

@@ -18,12 +18,9 @@ use std::{
 
 use boss_base::{clock::Clock, tasks::Tasks};
 use boss_client::Client;
+use boss_node_host::volumes::{Volumes, snapshots::SnapshotStore};
+use boss_node_runtime as runtime;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
-
-use crate::{
-    runtime,
-    volumes::{Volumes, snapshots::SnapshotStore},
-};
 
 /// The name under which a snapshot holds the files of a claim.
 pub(crate) const CLAIM_ROOT: &str = "data";
@@ -34,7 +31,7 @@ const SCRATCH_DIR: &str = "scratch";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The node has too little free space.
-    #[error("the node's disk is full: {}", crate::disk::ADVICE)]
+    #[error("the node's disk is full: {}", boss_node_host::disk::ADVICE)]
     DiskFull,
     /// The snapshot is larger than the remaining quota.
     #[error(

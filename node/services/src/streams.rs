@@ -5,15 +5,15 @@ mod archive;
 mod attach;
 mod budget;
 mod calls;
-pub mod channels;
+pub(crate) mod channels;
 pub(crate) mod commands;
 mod exec;
 mod files;
 mod guest;
 mod hibernation;
 mod images;
-pub mod logs;
-pub mod network;
+pub(crate) mod logs;
+pub(crate) mod network;
 mod own_connection;
 mod ports;
 mod profile;
@@ -43,7 +43,6 @@ use super::{
     sandbox_index::{PodEntry, SandboxIndex},
     volumes::claims::NodeClaims,
 };
-use crate::artifacts;
 
 /// The reason why a stream ended without its result.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +56,7 @@ enum Error {
     NoSandbox,
     #[error(transparent)]
     Wake(#[from] WakeError),
-    #[error("{}", crate::runtime::guest::Error::Ended)]
+    #[error("{}", boss_node_runtime::guest::Error::Ended)]
     PodDeleted,
     /// Each purpose has its own errors.
     #[error(transparent)]
@@ -74,13 +73,13 @@ pub(super) struct StreamContext {
     /// The index of sandboxes.
     pub(super) index: SandboxIndex,
     /// The image store.
-    pub(super) images: artifacts::Images,
+    pub(super) images: boss_node_images::Images,
     /// The node's PersistentVolumeClaims; `None` on a simulated node.
     pub(super) claims: Option<NodeClaims>,
     /// The node's usage ledger; `None` on a simulated node.
     pub(super) accounting: Option<crate::accounting::Accounting>,
     /// The node's network; a simulated node has none.
-    pub(super) network: Option<network::NodeNetwork>,
+    pub(super) network: Option<std::sync::Arc<dyn network::PodNetworks>>,
     /// The samples of earlier usage requests.
     pub(super) usage: UsageHistory,
     /// Owns the background tasks of streams.

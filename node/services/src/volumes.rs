@@ -20,6 +20,7 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::{ACCOUNT_FOLDER_VARIABLE, Client};
+use boss_node_host::volumes::{self, Content, File, Files, Medium, SizeLimitExceeded, Volumes};
 use boss_proto::{
     annotations::{DOCKER_CONTAINER, POPULATE_VOLUMES},
     ids::{NodeName, Uid},
@@ -29,18 +30,17 @@ use boss_proto::{
 };
 use boss_sandbox::{Spec, Values, container::Mount, variables};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::Mutex as AsyncMutex;
 
+pub use self::sizes::ClaimSizeMonitor;
 use crate::{
-    agent::{
-        config_error::ConfigError,
-        identity::service_accounts::Accounts,
-        intent::{Node, containers, find_container},
-        objects::{self, FetchedObjects, Start},
-        storage_snapshots::StorageSnapshots,
-        volumes::claims::NodeClaims,
-    },
-    volumes::{self, Content, File, Files, Medium, SizeLimitExceeded, Volumes},
+    config_error::ConfigError,
+    intent::{Node, containers, find_container},
+    objects::{self, FetchedObjects, Start},
+    service_accounts::Accounts,
+    storage_snapshots::StorageSnapshots,
+    volumes::claims::NodeClaims,
 };
 use mounts::PreparedVolume;
 use tokens::Tokens;
@@ -102,7 +102,7 @@ struct TrackedPod {
 }
 
 /// The desired contents of a pod's volumes, by name.
-pub(crate) type Contents = Vec<(String, Content)>;
+pub type Contents = Vec<(String, Content)>;
 
 impl PodVolumes {
     /// Creates the manager with no pods, and spawns the task that refreshes volumes until the
@@ -138,12 +138,12 @@ impl PodVolumes {
     }
 
     /// The volume store on disk.
-    pub(crate) fn store(&self) -> &Volumes {
+    pub fn store(&self) -> &Volumes {
         &self.0.settings.volumes
     }
 
     /// The claims of this node.
-    pub(crate) fn claims(&self) -> &NodeClaims {
+    pub fn claims(&self) -> &NodeClaims {
         &self.0.claims
     }
 
@@ -154,96 +154,103 @@ impl PodVolumes {
     }
 
     /// Computes the desired contents of the pod's volumes. The error names what is missing.
-    pub(crate) async fn read(
-        &self,
-        pod: &v1::Pod,
-        fetched: &FetchedObjects,
+    pub fn read<'a>(
+        &'a self,
+        pod: &'a v1::Pod,
+        fetched: &'a FetchedObjects,
         start: Start,
-    ) -> Result<Contents, ConfigError> {
-        let mut tokens = Vec::new();
-        for projection in pod.spec.iter().flat_map(references::tokens) {
-            let token = self.0.tokens.get_for(start, pod, projection).await?;
-            tokens.push((projection.clone(), token));
-        }
-        let Settings { node, host_ip, .. } = &self.0.settings;
-        let claims = self.0.claims.provision_for_pod(pod).await?;
-        let node = Node {
-            name: node.as_str(),
-            address: host_ip,
-            allocatable: self.0.settings.allocatable,
-        };
-        let sources = contents::Sources { pod, node, fetched, tokens: &tokens, claims: &claims };
-        let mut contents = contents::resolve_all(&sources, start)?;
-        if automounts_token(pod) {
-            contents.push((ACCOUNT_VOLUME.to_owned(), self.account(pod, start).await?));
-        }
-        if shares_memory(pod) {
-            let bytes_max = Some(SHARED_MEMORY_BYTES);
-            let content = Content::Empty { medium: Medium::Memory, bytes_max, options: Vec::new() };
-            contents.push((SHARED_MEMORY_VOLUME.to_owned(), content));
-        }
-        Ok(contents)
+    ) -> BoxFuture<'a, Result<Contents, ConfigError>> {
+        Box::pin(async move {
+            let mut tokens = Vec::new();
+            for projection in pod.spec.iter().flat_map(references::tokens) {
+                let token = self.0.tokens.get_for(start, pod, projection).await?;
+                tokens.push((projection.clone(), token));
+            }
+            let Settings { node, host_ip, .. } = &self.0.settings;
+            let claims = self.0.claims.provision_for_pod(pod).await?;
+            let node = Node {
+                name: node.as_str(),
+                address: host_ip,
+                allocatable: self.0.settings.allocatable,
+            };
+            let sources =
+                contents::Sources { pod, node, fetched, tokens: &tokens, claims: &claims };
+            let mut contents = contents::resolve_all(&sources, start)?;
+            if automounts_token(pod) {
+                contents.push((ACCOUNT_VOLUME.to_owned(), self.account(pod, start).await?));
+            }
+            if shares_memory(pod) {
+                let bytes_max = Some(SHARED_MEMORY_BYTES);
+                let content =
+                    Content::Empty { medium: Medium::Memory, bytes_max, options: Vec::new() };
+                contents.push((SHARED_MEMORY_VOLUME.to_owned(), content));
+            }
+            Ok(contents)
+        })
     }
 
     /// Creates the volumes, and returns the mounts of the container `spec`. The caller must hold
     /// the pod's lock.
-    pub(crate) async fn materialize(
-        &self,
-        pod: &v1::Pod,
+    pub fn materialize<'a>(
+        &'a self,
+        pod: &'a v1::Pod,
         contents: Contents,
-        spec: &Spec,
-        values: &mut Values,
-    ) -> Result<Vec<Mount>, ConfigError> {
-        if contents.is_empty() {
-            return Ok(Vec::new());
-        }
-        let prepared = self.write(pod, contents).await?;
-        let variables = variables::environment(&spec.env, values.iter());
-        let container =
-            pod.spec.as_ref().and_then(|pod_spec| find_container(pod_spec, &spec.container));
-        let mut mounts = match container {
-            Some(container) => mounts::for_container(container, &prepared, &variables)?,
-            None => Vec::new(),
-        };
-        if is_docker_container(pod) {
-            mounts::allow_setuid(&mut mounts, &prepared);
-        }
-        if populates_volumes(pod) {
-            mounts::populate(&mut mounts, &prepared);
-        }
-        // The container's own mounts at these paths take precedence.
-        let implicit = |name: &str, path: &str| {
-            let volume = prepared.iter().find(|volume| volume.name == name)?;
-            let is_free = !mounts.iter().any(|mount| mount.target == Path::new(path));
-            let source = volume.source.clone();
-            is_free.then(|| Mount { source, target: path.into(), ..Mount::default() })
-        };
-        let memory = implicit(SHARED_MEMORY_VOLUME, SHARED_MEMORY_MOUNT_PATH);
-        if let Some(account) = implicit(ACCOUNT_VOLUME, ACCOUNT_MOUNT_PATH) {
-            mounts.push(Mount { read_only: true, ..account });
-            values.extend([(ACCOUNT_FOLDER_VARIABLE.to_owned(), ACCOUNT_MOUNT_PATH.to_owned())]);
-        }
-        if automounts_token(pod) {
-            let api = self.0.settings.accounts.api_variables(pod).await?;
-            // The container's own variables win.
-            values.extend(api.into_iter().filter(|(name, _)| !variables.contains_key(name)));
-        }
-        if let Some(memory) = memory {
-            // `/dev/shm` must be mounted before any mount below it.
-            mounts.insert(0, memory);
-        }
-        for (dir, path, inner) in mounts::nested(&mounts, &prepared) {
-            let target = inner.target.clone();
-            let created =
-                self.run_blocking(move || volumes::create_mount_point(&dir, &path, &inner));
-            created.await.map_err(|source| ConfigError::MountPoint { target, source })?;
-        }
-        Ok(mounts)
+        spec: &'a Spec,
+        values: &'a mut Values,
+    ) -> BoxFuture<'a, Result<Vec<Mount>, ConfigError>> {
+        Box::pin(async move {
+            if contents.is_empty() {
+                return Ok(Vec::new());
+            }
+            let prepared = self.write(pod, contents).await?;
+            let variables = variables::environment(&spec.env, values.iter());
+            let container =
+                pod.spec.as_ref().and_then(|pod_spec| find_container(pod_spec, &spec.container));
+            let mut mounts = match container {
+                Some(container) => mounts::for_container(container, &prepared, &variables)?,
+                None => Vec::new(),
+            };
+            if is_docker_container(pod) {
+                mounts::allow_setuid(&mut mounts, &prepared);
+            }
+            if populates_volumes(pod) {
+                mounts::populate(&mut mounts, &prepared);
+            }
+            // The container's own mounts at these paths take precedence.
+            let implicit = |name: &str, path: &str| {
+                let volume = prepared.iter().find(|volume| volume.name == name)?;
+                let is_free = !mounts.iter().any(|mount| mount.target == Path::new(path));
+                let source = volume.source.clone();
+                is_free.then(|| Mount { source, target: path.into(), ..Mount::default() })
+            };
+            let memory = implicit(SHARED_MEMORY_VOLUME, SHARED_MEMORY_MOUNT_PATH);
+            if let Some(account) = implicit(ACCOUNT_VOLUME, ACCOUNT_MOUNT_PATH) {
+                mounts.push(Mount { read_only: true, ..account });
+                values
+                    .extend([(ACCOUNT_FOLDER_VARIABLE.to_owned(), ACCOUNT_MOUNT_PATH.to_owned())]);
+            }
+            if automounts_token(pod) {
+                let api = self.0.settings.accounts.api_variables(pod).await?;
+                // The container's own variables win.
+                values.extend(api.into_iter().filter(|(name, _)| !variables.contains_key(name)));
+            }
+            if let Some(memory) = memory {
+                // `/dev/shm` must be mounted before any mount below it.
+                mounts.insert(0, memory);
+            }
+            for (dir, path, inner) in mounts::nested(&mounts, &prepared) {
+                let target = inner.target.clone();
+                let created =
+                    self.run_blocking(move || volumes::create_mount_point(&dir, &path, &inner));
+                created.await.map_err(|source| ConfigError::MountPoint { target, source })?;
+            }
+            Ok(mounts)
+        })
     }
 
     /// Starts keeping the pod's files in sync with its objects, even if a previous agent started
     /// it.
-    pub(crate) fn adopt(&self, pod: &Arc<v1::Pod>, serial: &Arc<AsyncMutex<()>>) {
+    pub fn adopt(&self, pod: &Arc<v1::Pod>, serial: &Arc<AsyncMutex<()>>) {
         if has_volumes(pod) {
             let tracked = TrackedPod { pod: Arc::clone(pod), serial: Arc::clone(serial) };
             self.lock().insert(pod_uid(pod), tracked);
@@ -251,7 +258,7 @@ impl PodVolumes {
     }
 
     /// Updates a changed pod, and refreshes its files if its labels or annotations have changed.
-    pub(crate) fn update_pod(&self, pod: &Arc<v1::Pod>) {
+    pub fn update_pod(&self, pod: &Arc<v1::Pod>) {
         let uid = pod_uid(pod);
         let mut pods = self.lock();
         let Some(tracked) = pods.get_mut(&uid) else { return };
@@ -268,7 +275,7 @@ impl PodVolumes {
     }
 
     /// Whether the pod has tracked volumes.
-    pub(crate) fn is_tracked(&self, uid: &Uid) -> bool {
+    pub fn is_tracked(&self, uid: &Uid) -> bool {
         self.lock().contains_key(uid)
     }
 
@@ -288,14 +295,14 @@ impl PodVolumes {
     }
 
     /// Waits until one of the pod's volumes exceeds its size limit.
-    pub(crate) async fn wait_until_full(&self, uid: &Uid) -> SizeLimitExceeded {
+    pub async fn wait_until_full(&self, uid: &Uid) -> SizeLimitExceeded {
         let tracked = self.lock().get(uid).cloned();
         let empty_dirs = tracked.map(|entry| contents::empty_dirs(&entry.pod)).unwrap_or_default();
         self.0.settings.volumes.wait_until_limit_exceeded(uid, &empty_dirs).await
     }
 
     /// Removes all volumes of a pod that has nothing running. The caller must hold the pod's lock.
-    pub(crate) async fn remove(&self, uid: &Uid) -> io::Result<()> {
+    pub async fn remove(&self, uid: &Uid) -> io::Result<()> {
         self.lock().remove(uid);
         self.0.tokens.remove(uid);
         let volumes = self.0.settings.volumes.clone();
@@ -304,7 +311,7 @@ impl PodVolumes {
     }
 
     /// Releases the volumes of a pod that may be restarted, and keeps the disk-backed ones.
-    pub(crate) async fn release(&self, uid: &Uid) -> io::Result<()> {
+    pub async fn release(&self, uid: &Uid) -> io::Result<()> {
         self.lock().remove(uid);
         self.0.tokens.remove(uid);
         let volumes = self.0.settings.volumes.clone();
@@ -314,7 +321,7 @@ impl PodVolumes {
 
     /// Removes the volumes of all but the given pods, left by pods that were deleted while no agent
     /// ran. Must be called before any volume is created.
-    pub(crate) async fn sweep(&self, pod_uids: BTreeSet<Uid>) {
+    pub async fn sweep(&self, pod_uids: BTreeSet<Uid>) {
         let volumes = self.0.settings.volumes.clone();
         if let Err(error) = self.run_blocking(move || volumes.sweep(&pod_uids)).await {
             tracing::warn!(%error, "cannot remove the volumes of deleted pods");
@@ -416,7 +423,7 @@ impl PodVolumes {
     }
 
     /// Runs blocking work on volumes.
-    pub(crate) async fn run_blocking<T: Send + 'static>(
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

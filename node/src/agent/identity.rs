@@ -1,5 +1,4 @@
-//! Credentials: the node's certificate, the servers that it trusts, and the service account tokens of its pods.
+//! Credentials: the node's certificate, and the servers that it trusts.
 
-pub mod renewal;
+pub(crate) mod renewal;
 pub(crate) mod servers;
-pub mod service_accounts;

@@ -1,8 +1,8 @@
 //! Maintains the Node object: creates it, claims it for this agent, and updates its status when the
 //! machine changes.
 
-pub mod address_list;
-pub mod claim;
+pub(crate) mod address_list;
+pub(crate) mod claim;
 pub(crate) mod images;
 pub(crate) mod node_address;
 pub(crate) mod own_node;
@@ -17,6 +17,14 @@ use std::{
 
 use boss_base::{backoff::Backoff, clock::Clock};
 use boss_client::{Client, Error};
+use boss_node_engine::Providers;
+use boss_node_host::{
+    machine,
+    pressure::{self, Pressures},
+};
+use boss_node_images::Images;
+use boss_node_network::Networks;
+use boss_node_services::MemoryState;
 use boss_proto::{
     features::Feature,
     ids::{Incarnation, NodeName, Uid},
@@ -29,20 +37,10 @@ use boss_proto::{
 use boss_sandbox::cgroup::{CgroupCapacity, Layout};
 use tokio::sync::watch;
 
-use super::memory::MemoryState;
-use crate::{
-    agent::{
-        providers::Providers,
-        registration::{
-            address_list::AddressList,
-            claim::{AgentIdentity, ClaimStatus},
-            own_node::OwnNode,
-        },
-    },
-    artifacts::Images,
-    host,
-    network::{self, Networks},
-    pressure::{self, Pressures},
+use crate::agent::registration::{
+    address_list::AddressList,
+    claim::{AgentIdentity, ClaimStatus},
+    own_node::OwnNode,
 };
 
 /// The interval at which the Node object and the machine are checked when nothing triggers an
@@ -58,47 +56,47 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The inputs and state from which the Node object is built.
-pub struct Registration {
+pub(crate) struct Registration {
     /// The API client.
-    pub client: Client,
+    pub(crate) client: Client,
     /// The name of this node.
-    pub name: NodeName,
+    pub(crate) name: NodeName,
     /// The labels from the configuration.
-    pub labels: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
     /// The state directory. Its disk is reported as the node's.
-    pub state_dir: PathBuf,
+    pub(crate) state_dir: PathBuf,
     /// The share of the machine that is available to pods.
-    pub cgroup_capacity: CgroupCapacity,
+    pub(crate) cgroup_capacity: CgroupCapacity,
     /// The ratio of allocatable CPU to the capacity.
-    pub cpu_overcommit: u64,
+    pub(crate) cpu_overcommit: u64,
     /// The cgroup layout for pods, including their combined memory limit.
-    pub cgroups: Layout,
+    pub(crate) cgroups: Layout,
     /// The node's address.
-    pub address: watch::Receiver<Option<IpAddr>>,
+    pub(crate) address: watch::Receiver<Option<IpAddr>>,
     /// The providers that run sandboxes.
-    pub providers: Providers,
+    pub(crate) providers: Providers,
     /// The image store, whose contents are reported.
-    pub images: Images,
+    pub(crate) images: Images,
     /// The pod networks, whose addresses are reported.
-    pub networks: Networks,
+    pub(crate) networks: Networks,
     /// Limits how often those addresses are reported.
-    pub address_list: AddressList,
+    pub(crate) address_list: AddressList,
     /// The clock, which also provides jitter.
-    pub clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     /// The identity of this agent.
-    pub identity: AgentIdentity,
+    pub(crate) identity: AgentIdentity,
     /// Whether a previous agent left running sandboxes in this state directory.
-    pub has_sandboxes: bool,
+    pub(crate) has_sandboxes: bool,
     /// The number of this agent's claim on the node, and the incarnation of the cluster that has
     /// recorded it; `None` before it has one.
-    pub claim: Option<(u64, Incarnation)>,
+    pub(crate) claim: Option<(u64, Incarnation)>,
     /// Set at the first read of the Node object, for the engine. See
     /// [`claim::is_direct_successor`].
-    pub is_state_intact: Arc<OnceLock<bool>>,
+    pub(crate) is_state_intact: Arc<OnceLock<bool>>,
     /// The resource pressures at the last check.
-    pub pressures: Pressures,
+    pub(crate) pressures: Pressures,
     /// The measured memory.
-    pub memory: MemoryState,
+    pub(crate) memory: MemoryState,
 }
 
 /// Another agent has claimed the node and runs its pods.
@@ -123,7 +121,7 @@ impl Registration {
     /// Creates the Node object if it is missing, claims it and updates it. Retries until a server
     /// is reachable and any other agent of this node is gone. Returns the Node's uid. Fails if
     /// another agent holds the claim while sandboxes are still running here.
-    pub async fn register(&mut self) -> Result<Uid, Replaced> {
+    pub(crate) async fn register(&mut self) -> Result<Uid, Replaced> {
         let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
         loop {
             match self.write(&mut None).await {
@@ -145,7 +143,7 @@ impl Registration {
 
     /// Keeps the Node object up to date, since it may be deleted and the machine may change.
     /// Returns when another agent has claimed the node.
-    pub async fn maintain(self) -> Replaced {
+    pub(crate) async fn maintain(self) -> Replaced {
         let providers = self.providers.clone();
         let checking = async {
             providers.run_checks(RESYNC_INTERVAL).await;
@@ -235,7 +233,11 @@ impl Registration {
             self.images.lazy_loading_problem(),
             now_seconds,
         );
-        network::write_conditions(&mut status.conditions, &self.networks.problems(), now_seconds);
+        boss_node_network::write_conditions(
+            &mut status.conditions,
+            &self.networks.problems(),
+            now_seconds,
+        );
         if current.status.as_ref() != Some(&status) {
             current.status = Some(status);
             current = self.client.api::<v1::Node>("").update_status(current).await?;
@@ -282,8 +284,8 @@ impl Registration {
     }
 
     fn status(&self, claim: u64) -> v1::NodeStatus {
-        let mut capacity = host::capacity(&self.state_dir, &self.cgroup_capacity);
-        capacity.network_bandwidth = network::bandwidth::CAPACITY.to_string();
+        let mut capacity = machine::capacity(&self.state_dir, &self.cgroup_capacity);
+        capacity.network_bandwidth = boss_node_network::bandwidth::CAPACITY.to_string();
         let mut providers = self.providers.reports();
         if let Some(gpus) =
             providers.iter().map(|provider| provider.devices.len()).max().filter(|count| *count > 0)
@@ -295,7 +297,7 @@ impl Registration {
         }
         let cache_mounts = self.images.cache_mount_sizes().into_iter();
         let AgentIdentity { state_id, boot_id } = self.identity.clone();
-        let mut allocatable = host::allocatable(&capacity, &self.cgroups);
+        let mut allocatable = machine::allocatable(&capacity, &self.cgroups);
         if let Ok(MilliCpu(millis)) = allocatable.cpu.parse() {
             allocatable.cpu = MilliCpu(millis.saturating_mul(self.cpu_overcommit)).to_string();
         }
@@ -304,7 +306,7 @@ impl Registration {
             capacity: Some(capacity),
             runtime_capabilities: Some(v1::RuntimeCapabilities { providers }),
             conditions: Vec::new(),
-            node_info: Some(v1::NodeInfo { state_id, boot_id, claim, ..host::info() }),
+            node_info: Some(v1::NodeInfo { state_id, boot_id, claim, ..machine::info() }),
             addresses: self.address.borrow().iter().map(ToString::to_string).collect(),
             images: images::select_reported(&self.images.list()),
             cache_mounts: cache_mounts
@@ -314,7 +316,7 @@ impl Registration {
                 .networks
                 .pod_cidr()
                 .into_iter()
-                .flat_map(network::Range::prefixes)
+                .flat_map(boss_node_network::Range::prefixes)
                 .map(|prefix| prefix.to_string())
                 .collect(),
             pod_ranges_max: RANGES_PER_NODE_MAX as u32,
@@ -345,7 +347,7 @@ pub(crate) fn labels(
     name: &NodeName,
     configured: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
-    let info = host::info();
+    let info = machine::info();
     // Manifests for Kubernetes select by these.
     let architecture = match info.architecture.as_str() {
         "x86_64" => "amd64",

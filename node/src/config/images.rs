@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use boss_base::config::{Problems, Section, check_private};
-
-use crate::artifacts::{Options, Registries, Registry, Watermarks};
+use boss_node_images::{Options, Registries, Registry, Watermarks};
 
 pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems) -> Options {
     let default = Options::default();

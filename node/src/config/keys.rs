@@ -179,16 +179,17 @@ mod tests {
     /// The source files that read the configuration.
     const READERS: &[&str] = &[
         include_str!("../config.rs"),
-        include_str!("devices.rs"),
-        include_str!("external.rs"),
+        include_str!("../../runtime/src/config.rs"),
+        include_str!("../../runtime/src/config/devices.rs"),
+        include_str!("../../runtime/src/config/external.rs"),
         include_str!("images.rs"),
-        include_str!("metrics.rs"),
+        include_str!("../../services/src/metrics/config.rs"),
         include_str!("network.rs"),
-        include_str!("providers.rs"),
-        include_str!("remote.rs"),
-        include_str!("vm.rs"),
+        include_str!("../../runtime/src/config/providers.rs"),
+        include_str!("../../runtime/src/config/remote.rs"),
+        include_str!("../../runtime/src/config/vm.rs"),
         include_str!("volumes.rs"),
-        include_str!("wasm.rs"),
+        include_str!("../../runtime/src/config/wasm.rs"),
     ];
 
     #[test]

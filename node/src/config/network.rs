@@ -3,8 +3,7 @@
 use std::net::IpAddr;
 
 use boss_base::config::{Problems, Section};
-
-use crate::network::{MTUS, Options, Range};
+use boss_node_network::{MTUS, Options, Range};
 
 pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Options {
     let mut section = root.section("network", problems);

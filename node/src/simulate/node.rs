@@ -15,6 +15,12 @@ use boss_client::{
     Client, DeleteOptions, Error, Query, Watch,
     watch::{EventKind, Item},
 };
+use boss_node_engine::status;
+use boss_node_host::machine;
+use boss_node_services::{
+    SandboxIndex, Sessions,
+    events::{Events, Severity},
+};
 use boss_proto::{
     ids::Uid,
     intent::PodPhase,
@@ -33,19 +39,7 @@ use super::{
     pods::{self, PodAction},
     streams,
 };
-use crate::{
-    agent::{
-        identity::renewal::Renewal,
-        sandbox_index::SandboxIndex,
-        session::Sessions,
-        status::{
-            self,
-            events::{Events, Severity},
-        },
-    },
-    config::Config,
-    host,
-};
+use crate::{agent::identity::renewal::Renewal, config::Config};
 
 /// The maximum number of concurrent writes of one node.
 const WRITES_MAX: usize = 8;
@@ -56,7 +50,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn run(client: Client, config: Config, context: Arc<SimulationContext>) {
     let SimulationContext { clock, tasks, .. } = &*context;
     let address =
-        host::source_address_for(config.servers.iter().map(boss_client::Endpoint::as_str));
+        machine::source_address_for(config.servers.iter().map(boss_client::Endpoint::as_str));
     let host_ip = address.map(|address| address.to_string()).unwrap_or_default();
     let addresses = watch::Sender::new(Addresses::default());
     let mut registration = Registration::new(&client, &config, &context, &host_ip, &addresses);
@@ -108,7 +102,7 @@ pub(super) async fn run(client: Client, config: Config, context: Arc<SimulationC
         };
         // Each task is polled only when it was woken.
         let node_tasks: [BoxFuture<'_, ()>; 4] = [
-            Box::pin(sessions.run()),
+            sessions.run(),
             Box::pin(pods.follow(&mut own_pods, &is_listed)),
             Box::pin(streams::keep_open(&client, &config.name, &**clock)),
             Box::pin(update_node),

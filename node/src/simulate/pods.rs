@@ -1,6 +1,7 @@
 //! Computes the pod statuses that a simulated node reports: pods run immediately, Job pods succeed
 //! immediately, and deleted pods are released. Pure: no I/O and no clock.
 
+use boss_node_services::events::timestamp;
 use boss_proto::{
     features::Feature,
     ids::Uid,
@@ -15,8 +16,6 @@ use boss_proto::{
 };
 use boss_sandbox::SandboxId;
 use pbjson_types::Timestamp;
-
-use crate::agent::status::timestamp;
 
 /// The provider name that simulated nodes report.
 const PROVIDER: &str = "simulated";

@@ -201,7 +201,7 @@ mod providers;
 
 /// The fake provider of the engine tests must have the same lifecycle as the real ones.
 mod fake {
-    use boss_node::runtime::fake::FakeRuntime;
+    use boss_node_runtime::fake::FakeRuntime;
 
     use super::*;
 

@@ -16,7 +16,7 @@ mod volumes;
 
 use std::{path::Path, time::Duration};
 
-use boss_node::runtime::{Runtime, SandboxStore};
+use boss_node_runtime::{Runtime, SandboxStore};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     container::Container,
@@ -24,11 +24,13 @@ use boss_sandbox::{
     logs::reader::LogReader,
 };
 
-use crate::conformance::caller::{run as run_command, shell};
-use crate::support::{
-    container_node::{self, provider, script, spec},
-    harness::Harness,
-    sandboxes,
+use crate::{
+    conformance::caller::{run as run_command, shell},
+    support::{
+        container_node::{self, provider, script, spec},
+        harness::Harness,
+        sandboxes,
+    },
 };
 
 /// Runs a container to completion and returns its exit and output.

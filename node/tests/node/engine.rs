@@ -18,21 +18,19 @@ use boss_client::{
     Client, Config, Credentials, Error, Source,
     watch::{EventKind, Item},
 };
-use boss_node::{
-    agent::{
-        engine::{Engine, EngineDeps, Evictor, OrphanRetention, resources::PodResources},
-        identity::service_accounts::{self, Accounts, TokenRoot},
-        intent,
-        providers::Providers,
-        sandbox_index::SandboxIndex,
-        status::{events::Events, reporter::Reporter},
-        volumes::{self, PodVolumes},
-    },
-    runtime::{
-        Resources, Runtime, SandboxStore, Status, fake::FakeRuntime, monitored::owner::OwnedSandbox,
-    },
-    state_dir::Format,
-    volumes::Volumes,
+use boss_node_engine::{
+    Engine, EngineDeps, Evictor, OrphanRetention, PodResources, Providers, status::Reporter,
+};
+use boss_node_host::{state_dir::Format, volumes::Volumes};
+use boss_node_runtime::{
+    Resources, Runtime, SandboxStore, Status, fake::FakeRuntime, monitored::owner::OwnedSandbox,
+};
+use boss_node_services::{
+    SandboxIndex,
+    events::Events,
+    intent,
+    service_accounts::{self, Accounts, TokenRoot},
+    volumes::{self, PodVolumes},
 };
 use boss_proto::{
     ids::{ClusterId, NodeName, Revision, Uid},

@@ -27,10 +27,8 @@ use boss_base::{
     clock::{Clock, SystemClock},
     tasks::Tasks,
 };
-use boss_node::{
-    network::{NetworkRequest, Networks, Options, Problem, Range, Settings},
-    runtime::Runtime,
-};
+use boss_node_network::{NetworkRequest, Networks, Options, Problem, Range, Settings};
+use boss_node_runtime::Runtime;
 use boss_sandbox::{
     Spec, Values, Workload,
     container::{Container, Network},

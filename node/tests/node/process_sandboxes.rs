@@ -14,7 +14,7 @@ mod users;
 
 use std::{fs, time::Duration};
 
-use boss_node::runtime::{Runtime, SandboxStore, Status};
+use boss_node_runtime::{Runtime, SandboxStore, Status};
 use boss_sandbox::{
     SandboxId, Spec, Values,
     files::{self, ExitKind, Running, State},

@@ -8,7 +8,8 @@ mod fetch;
 mod host;
 mod module;
 mod process;
-#[path = "../../src/redirect.rs"]
+#[path = "../../images/src/redirect.rs"]
+#[allow(unreachable_pub, reason = "the file is also a public module of boss-node-images")]
 mod redirect;
 mod run;
 mod serve;

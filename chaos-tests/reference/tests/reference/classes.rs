@@ -1,7 +1,7 @@
 //! Generates the table of classes and features in docs/reference/providers.md from the providers'
 //! declarations.
 
-use boss_node::runtime::registry;
+use boss_node_runtime::registry;
 use boss_proto::{
     features::{Feature, NOT_YET},
     v1::Provider,

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 
 use boss_guest::trust;
-use boss_proto::{credentials, egress::Entry, ids::Uid, key::Key, kind::Kind, v1};
-
-use crate::{
-    agent::objects::FetchedObjects,
-    network::proxy::{
-        ca::fingerprint,
-        config::{Config, Restrictions, Rule, Upstream},
-    },
+use boss_node_network::proxy::{
+    ca::fingerprint,
+    config::{Config, Restrictions, Rule, Upstream},
 };
+use boss_node_services::objects::FetchedObjects;
+use boss_proto::{credentials, egress::Entry, ids::Uid, key::Key, kind::Kind, v1};
 
 /// The limit for the values of one credential together. Few servers accept larger headers.
 const VALUES_BYTES_MAX: usize = 16 << 10;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use boss_node_runtime::Runtime;
 use boss_proto::ids::Uid;
 use boss_sandbox::{
     SandboxId,
@@ -11,14 +12,11 @@ use boss_sandbox::{
 
 use super::checkpoint;
 use crate::{
-    agent::engine::{
-        Engine,
-        lifecycle::{Event, Phase},
-        messages::Progress,
-        pod::Pod,
-        serial,
-    },
-    runtime::Runtime,
+    Engine,
+    lifecycle::{Event, Phase},
+    messages::Progress,
+    pod::Pod,
+    serial,
 };
 
 /// The containers that are being restored together, by index. Empty for any other start.
@@ -42,12 +40,12 @@ impl RestoredContainers {
 
 impl Pod {
     /// Whether the pod's containers are started by one restore.
-    pub(in crate::agent::engine) fn is_restored_together(&self) -> bool {
+    pub(crate) fn is_restored_together(&self) -> bool {
         !self.hibernation.restored.all.is_empty()
     }
 
     /// Returns the containers to begin now, given those that are due in the order of a start.
-    pub(in crate::agent::engine) fn containers_to_begin(&self, due: Vec<usize>) -> Vec<usize> {
+    pub(crate) fn containers_to_begin(&self, due: Vec<usize>) -> Vec<usize> {
         if !self.is_restored_together() {
             return due;
         }
@@ -58,7 +56,7 @@ impl Pod {
 
 impl Engine {
     /// Starts a prepared container, or restores the pod once all its containers are prepared.
-    pub(in crate::agent::engine) fn start_prepared(&mut self, uid: &Uid, index: usize) {
+    pub(crate) fn start_prepared(&mut self, uid: &Uid, index: usize) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         if !pod.is_restored_together() {
             return self.step(uid, index, Event::Prepared);
@@ -106,7 +104,7 @@ impl Engine {
 
 /// Waits for the exit of a sandbox whose pod has a usable checkpoint of several containers. If the
 /// previous agent died while it saved or restored them, their monitors are killing them.
-pub(in crate::agent::engine) async fn wait_if_saved(runtime: &dyn Runtime, id: &SandboxId) {
+pub(crate) async fn wait_if_saved(runtime: &dyn Runtime, id: &SandboxId) {
     let checkpoint = runtime.description().dir(id).map(|dir| Checkpoint::of_pod(&dir));
     if checkpoint.is_some_and(|checkpoint| checkpoint.has_containers() && checkpoint.is_usable()) {
         // This fails for a sandbox that was never started.

@@ -2,26 +2,21 @@
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
+use boss_node_host::volumes::{MOVED_MEMORY_PREFIX, VOLUMES_DIR};
+use boss_node_runtime::{
+    Runtime,
+    monitored::{IMPORT_DIR, move_if_present},
+};
+use boss_node_services::{
+    Sandbox, SandboxIndex, StorageSnapshots,
+    intent::{self, Execution, Node, Role},
+    volumes_dir,
+};
 use boss_proto::{hibernation::restored_from, ids::Uid, v1};
 use boss_sandbox::{SandboxId, Spec, checkpoint::Checkpoint};
 
 use super::{HibernationEvent, Stage, checkpoint};
-use crate::{
-    agent::{
-        VOLUMES_DIR,
-        engine::{Engine, lifecycle::Phase, messages::Progress, order::Role, pod::Pod, serial},
-        intent::{self, Execution, Node},
-        pod_state::volumes_dir,
-        sandbox::Sandbox,
-        sandbox_index::SandboxIndex,
-        storage_snapshots::StorageSnapshots,
-    },
-    runtime::{
-        Runtime,
-        monitored::{IMPORT_DIR, move_if_present},
-    },
-    volumes::MOVED_MEMORY_PREFIX,
-};
+use crate::{Engine, lifecycle::Phase, messages::Progress, pod::Pod, serial};
 
 impl Engine {
     /// Starts the fetch of a pod's storage snapshot, unless this node already has the pod's files.

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use boss_node_runtime::Runtime;
+use boss_node_services::events::{Severity, timestamp};
 use boss_proto::{
     hibernation,
     ids::Uid,
@@ -12,13 +14,7 @@ use boss_proto::{
 use boss_sandbox::{SandboxId, container::RootDevice, inodes};
 
 use super::checkpoint;
-use crate::{
-    agent::{
-        engine::{Engine, pod::Pod},
-        status::{events::Severity, timestamp},
-    },
-    runtime::Runtime,
-};
+use crate::{Engine, pod::Pod};
 
 /// Fails if the pod is hibernated because it is idle, and has such a file on a tmpfs.
 pub(super) async fn check_idle(
@@ -55,7 +51,7 @@ pub(super) async fn add_to_failure(
 
 async fn find(runtime: &dyn Runtime, ids: &[SandboxId]) -> Vec<inodes::OpenFile> {
     let pids = ids.iter().flat_map(|id| runtime.checkpoint_processes(id)).collect();
-    crate::runtime::inodes::find(pids).await
+    boss_node_runtime::inodes::find(pids).await
 }
 
 /// Frees the device numbers that the hibernated pod has reserved, if any.
@@ -84,7 +80,7 @@ impl Engine {
 
 impl Pod {
     /// Adds the condition that lists the files of a hibernated or restored pod.
-    pub(in crate::agent::engine) fn apply_inodes_to_status(
+    pub(crate) fn apply_inodes_to_status(
         &self,
         desired: &v1::Pod,
         status: &mut v1::PodStatus,

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use boss_client::{Client, Error};
+use boss_node_host::disk::ADVICE;
+use boss_node_runtime::{Runtime, checkpoint_size};
+use boss_node_services::events::Severity;
 use boss_proto::{
     hibernation::active_move,
     ids::Uid,
@@ -12,14 +15,7 @@ use boss_proto::{
 use boss_sandbox::SandboxId;
 
 use super::{HibernationEvent, checkpoint};
-use crate::{
-    agent::{
-        engine::{Engine, lifecycle::Phase, messages::Progress, pod::Pod},
-        status::{events::Severity, size},
-    },
-    disk::ADVICE,
-    runtime::{Runtime, checkpoint_size},
-};
+use crate::{Engine, lifecycle::Phase, messages::Progress, pod::Pod, status::size};
 
 /// How often a pod that should wake checks whether the pressure has ended.
 const PRESSURE_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,5 +1,6 @@
 //! Reflects a pod's hibernation in its status. Pure: no I/O and no clock.
 
+use boss_node_services::{events::timestamp, intent::Role, volumes::claims::AWAITS_RECOVERY};
 use boss_proto::{
     hibernation::{is_requested, restored_from, transition},
     intent::{PodPhase, Reason, SandboxState},
@@ -9,10 +10,7 @@ use boss_proto::{
 };
 
 use super::{Stage, requesting_generation};
-use crate::agent::{
-    engine::{lifecycle::Phase, order::Role, pod::Pod},
-    status::timestamp,
-};
+use crate::{lifecycle::Phase, pod::Pod};
 
 const HIBERNATED: &str = "the pod's memory is on disk: any use wakes it";
 const FETCHING: &str = "fetching the pod's files from a storage snapshot";
@@ -20,7 +18,7 @@ const FETCHING: &str = "fetching the pod's files from a storage snapshot";
 impl Pod {
     /// Whether the pod has a status to report. While it is being saved, it neither runs nor is
     /// hibernated, and the servers take a hibernated pod's checkpoint to be on disk.
-    pub(in crate::agent::engine) fn has_status(&self) -> bool {
+    pub(crate) fn has_status(&self) -> bool {
         match self.hibernation.stage {
             Stage::Saving => false,
             Stage::Hibernated => self.phase() != Phase::Halting,
@@ -30,7 +28,7 @@ impl Pod {
 
     /// Adds the hibernation to the status. `observedGeneration` reaches that of a request to
     /// hibernate only once the request has succeeded or failed.
-    pub(in crate::agent::engine) fn apply_hibernation_to_status(
+    pub(crate) fn apply_hibernation_to_status(
         &self,
         desired: &v1::Pod,
         status: &mut v1::PodStatus,

@@ -8,7 +8,7 @@ use boss_proto::{
 };
 
 use super::Stage;
-use crate::agent::engine::{lifecycle::Phase, pod::Pod};
+use crate::{lifecycle::Phase, pod::Pod};
 
 impl Pod {
     /// Whether the pod is stopped, and its spec says Hibernated only for a move.
@@ -20,7 +20,7 @@ impl Pod {
     }
 
     /// Reports such a pod as hibernated.
-    pub(in crate::agent::engine) fn apply_stopped_move_to_status(
+    pub(crate) fn apply_stopped_move_to_status(
         &self,
         desired: &v1::Pod,
         status: &mut v1::PodStatus,

@@ -2,13 +2,13 @@
 //! the rules of Kubernetes. Pure: no I/O.
 
 use boss_guest::trust;
+use boss_node_images::ImageConfig;
+use boss_node_runtime::Error;
 use boss_proto::intent::Reason;
 use boss_sandbox::{
     Spec, Workload,
     variables::{DEFAULT_PATH, escape},
 };
-
-use crate::{artifacts::ImageConfig, runtime::Error};
 
 /// Fills in the image's defaults for fields that the pod leaves unset. `$(NAME)` is never expanded
 /// in values from the image, so they are escaped.

@@ -2,13 +2,10 @@
 
 use std::{fs, path::PathBuf};
 
+use boss_node_images::{Image, ImageConfig, snapshot_digest};
+use boss_node_runtime::Error;
 use boss_proto::intent::{ArtifactType, Reason};
 use boss_sandbox::container::Container;
-
-use crate::{
-    artifacts::{Image, ImageConfig, snapshot_digest},
-    runtime::Error,
-};
 
 /// Builds an image whose only layer is the directory. Overlayfs never writes to it.
 pub(super) fn image(container: &Container) -> Result<Image, Error> {

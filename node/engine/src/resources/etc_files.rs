@@ -2,12 +2,10 @@
 
 use std::{fmt::Write, fs, net::Ipv4Addr};
 
+use boss_node_host::pod_network::{DOMAIN, Network};
+use boss_node_network::ResolvConf;
+use boss_node_runtime::EtcFile;
 use boss_sandbox::container::{self, Container};
-
-use crate::{
-    network::{Network, directory::DOMAIN, resolv_conf::ResolvConf},
-    runtime::EtcFile,
-};
 
 /// Names with fewer dots are tried with the search domains first, so that `web.shop` resolves to a
 /// service.
@@ -97,8 +95,9 @@ fn hosts(container: &Container, network: Option<&Network>) -> String {
 mod tests {
     use std::path::PathBuf;
 
+    use boss_node_network::Range;
+
     use super::*;
-    use crate::network::Range;
 
     const HOST_RESOLV_CONF: &str =
         "# by hand\nnameserver 127.0.0.53\nsearch example\noptions edns0 ndots:1\n";

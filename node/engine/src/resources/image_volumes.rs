@@ -9,6 +9,10 @@ use std::{
 };
 
 use boss_guest::root_dir::open_in_root;
+use boss_node_host::volumes::{ImageVolume, Volumes};
+use boss_node_images::{Digest, Image, ImageGuard, UseGuard};
+use boss_node_runtime::{Error, SandboxStore, WaitReason};
+use boss_node_services::volumes::PodVolumes;
 use boss_proto::{ids::Uid, intent::Reason, snapshots, storage_snapshots, v1};
 use boss_sandbox::{Spec, Workload, container::Container};
 use rustix::{
@@ -17,12 +21,6 @@ use rustix::{
 };
 
 use super::{PodResources, images::pull_failure_reason};
-use crate::{
-    agent::volumes::PodVolumes,
-    artifacts::{Digest, Image, ImageGuard, UseGuard},
-    runtime::{Error, SandboxStore, WaitReason},
-    volumes::{ImageVolume, Volumes},
-};
 
 /// What protects each pod's volumes.
 pub(super) type VolumeImages = BTreeMap<Uid, VolumeGuards>;

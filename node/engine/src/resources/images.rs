@@ -1,5 +1,8 @@
 //! Finds or pulls the image of a container, by its pull policy.
 
+use boss_node_images::{Digest, Image, ImageGuard, Progress, PullPolicy, Reference};
+use boss_node_runtime::{Error, Record, SandboxStore, WaitReason, monitored::is_imported};
+use boss_node_services::metrics::count_image_request;
 use boss_proto::{
     image::copy_name,
     intent::{Reason, SandboxClass},
@@ -11,11 +14,6 @@ use super::{
     PodResources,
     pull_progress::PullProgress,
     snapshots::{check_provider, expands_holes},
-};
-use crate::{
-    agent::metrics::count_image_request,
-    artifacts::{self, Digest, Image, ImageGuard, Progress, PullPolicy, Reference},
-    runtime::{Error, Record, SandboxStore, WaitReason, monitored::is_imported},
 };
 
 /// A pull for one sandbox.
@@ -152,7 +150,7 @@ impl PodResources {
         let name: Reference = container
             .image
             .parse()
-            .map_err(|problem| pull_failure_reason(&artifacts::Error::from(problem)))?;
+            .map_err(|problem| pull_failure_reason(&boss_node_images::Error::from(problem)))?;
         let name = digest.map_or_else(|| name.clone(), |digest| name.at(digest));
         let policy = pull_policy(container, &name);
         let progress = Progress::default();
@@ -200,7 +198,7 @@ fn pull_policy(container: &Container, name: &Reference) -> PullPolicy {
     }
 }
 
-pub(super) fn pull_failure_reason(error: &artifacts::Error) -> WaitReason {
+pub(super) fn pull_failure_reason(error: &boss_node_images::Error) -> WaitReason {
     WaitReason::new(Reason::ArtifactFetchFailed, error.reason(), error.to_string())
 }
 

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::PoisonError};
 
+use boss_node_images::{ImageGuard, ReadFailure};
 use boss_proto::{ids::Uid, v1};
 use tokio::sync::mpsc;
 
 use super::PodResources;
-use crate::artifacts::{ImageGuard, ReadFailure};
 
 const WORKLOAD_KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
 

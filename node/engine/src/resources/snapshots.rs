@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
+use boss_node_images::{Image, ImageGuard, Reference};
+use boss_node_runtime::{Error, SandboxStore};
+use boss_node_services::snapshots::RETRY_PERIOD;
 use boss_proto::intent::{Reason, SandboxClass};
 use boss_sandbox::{Spec, container::Container};
 
 use super::PodResources;
-use crate::{
-    agent::snapshots::RETRY_PERIOD,
-    artifacts::{self, Image, ImageGuard, Reference},
-    runtime::{Error, SandboxStore},
-};
 
 /// How long a container that restarts, or has failed to pull, waits for the servers to resolve an
 /// image.
@@ -24,9 +22,11 @@ impl PodResources {
         store: &dyn SandboxStore,
         spec: &Spec,
         container: &Container,
-    ) -> Result<ImageGuard, artifacts::Error> {
+    ) -> Result<ImageGuard, boss_node_images::Error> {
         let no_server = || {
-            artifacts::Error::Snapshot("no server is available to resolve the snapshot".to_owned())
+            boss_node_images::Error::Snapshot(
+                "no server is available to resolve the snapshot".to_owned(),
+            )
         };
         let fetcher = self.fetcher.as_ref().ok_or_else(no_server)?;
         let resolving = fetcher.resolve(&spec.namespace, &container.image);
@@ -46,7 +46,7 @@ impl PodResources {
         &self,
         spec: &Spec,
         name: &Reference,
-    ) -> Option<Result<ImageGuard, artifacts::Error>> {
+    ) -> Option<Result<ImageGuard, boss_node_images::Error>> {
         let fetcher = self.fetcher.as_ref()?;
         let image = name.to_string();
         let resolving = fetcher.resolve(&spec.namespace, &image);

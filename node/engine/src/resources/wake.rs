@@ -6,16 +6,15 @@ use std::{
     fs,
 };
 
+use boss_node_images::Image;
+use boss_node_network::ResolvedName;
+use boss_node_runtime::Runtime;
+use boss_node_services::snapshots::RESOLVED_FILE;
 use boss_proto::ids::Uid;
 use boss_sandbox::{SandboxId, Spec, checkpoint::Checkpoint, files};
 use serde::{Deserialize, Serialize};
 
 use super::PodResources;
-use crate::{
-    artifacts::Image,
-    network::{RESOLVED_FILE, ResolvedName},
-    runtime::Runtime,
-};
 
 /// The file of a checkpoint with the [`WakeState`].
 const FILE: &str = "wake.json";

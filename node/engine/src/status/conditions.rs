@@ -2,6 +2,8 @@
 //! pods by them.
 
 use boss_client::sandbox::DEFAULT_USER_CONDITION;
+use boss_node_runtime::container::NAME as BUILT_IN;
+use boss_node_services::events::timestamp;
 use boss_proto::{
     intent::{PodPhase, SandboxClass},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
@@ -10,8 +12,8 @@ use boss_proto::{
 };
 use boss_sandbox::Workload;
 
-use super::{ContainerInputs, POST_START_RUNNING, Role, StatusInputs, has_run, timestamp};
-use crate::{agent::engine::lifecycle::Phase, runtime::container::NAME as BUILT_IN};
+use super::{ContainerInputs, POST_START_RUNNING, Role, StatusInputs, has_run};
+use crate::lifecycle::Phase;
 
 const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";

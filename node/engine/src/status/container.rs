@@ -1,5 +1,6 @@
 //! Builds a container's status, with the reasons that Kubernetes uses.
 
+use boss_node_services::events::timestamp;
 use boss_proto::{
     intent::{Reason, SandboxClass},
     v1::{
@@ -8,10 +9,8 @@ use boss_proto::{
 };
 use boss_sandbox::files::{Exit, ExitKind};
 
-use super::{
-    CRASH_LOOP, Container, ContainerInputs, Role, StatusInputs, container_reason, timestamp,
-};
-use crate::agent::engine::lifecycle::Phase;
+use super::{CRASH_LOOP, Container, ContainerInputs, Role, StatusInputs, container_reason};
+use crate::lifecycle::Phase;
 
 /// The waiting reason while the image is being pulled, or another container's postStart hook runs.
 const CREATING: &str = "ContainerCreating";
@@ -190,7 +189,7 @@ fn describe(exit: &Exit) -> String {
 /// Describes OOM kills of processes other than the main one, which the container may never have
 /// reported.
 #[must_use]
-pub fn describe_oom_kills(exit: &Exit) -> Option<String> {
+pub(crate) fn describe_oom_kills(exit: &Exit) -> Option<String> {
     if matches!(exit.kind, ExitKind::Signal { out_of_memory: true, .. }) {
         return None;
     }

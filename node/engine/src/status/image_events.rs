@@ -1,16 +1,15 @@
 //! Records a Node event for each image that garbage collection removes.
 
 use boss_base::tasks::{OnExit, Tasks};
+use boss_node_images::{Images, Removed};
+use boss_node_services::events::{Events, Severity};
 use tokio::sync::broadcast::error::RecvError;
-
-use super::events::{Events, Severity};
-use crate::artifacts::{Images, Removed};
 
 /// An image may have any number of names, and a message has a limit.
 const NAMES_MAX: usize = 5;
 
 /// Spawns the task that records the events.
-pub(crate) fn start(images: &Images, events: &Events, tasks: &Tasks) {
+pub fn start(images: &Images, events: &Events, tasks: &Tasks) {
     let mut collected = images.collected();
     let events = events.clone();
     let record = async move {

@@ -18,7 +18,7 @@ use boss_proto::{ids::Uid, key::Key, kind::Kind, object::Resource, v1};
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::Notify;
 
-use crate::agent::status;
+use crate::status;
 
 /// The number of concurrent writes: enough to hide a round trip, few enough not to crowd out other
 /// clients.
@@ -72,7 +72,7 @@ impl ReportQueue {
 
 impl Reporter {
     /// Queues a status, unless `pod` already has it.
-    pub fn submit(&self, uid: Uid, pod: Arc<v1::Pod>, status: v1::PodStatus) {
+    pub(crate) fn submit(&self, uid: Uid, pod: Arc<v1::Pod>, status: v1::PodStatus) {
         let merged = status::merge(status, pod.status.as_ref());
         let mut pending = self.shared.pending.lock().expect("the lock is not poisoned");
         if pod.status.as_ref() == Some(&merged) && !pending.contains_key(&uid) {

@@ -1,13 +1,12 @@
 //! Tests of pod statuses, as users and controllers read them.
 
+use boss_node_runtime::WaitReason;
+use boss_node_services::probes::Health;
 use boss_proto::intent::{Reason, RestartPolicy};
 use boss_sandbox::files::Running;
 
 use super::*;
-use crate::{
-    agent::{engine::container::StopReason, probes::Health},
-    runtime::WaitReason,
-};
+use crate::container::StopReason;
 
 /// The agent's state for a pod under test.
 struct TestPod {

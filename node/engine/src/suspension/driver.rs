@@ -3,19 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
+use boss_node_runtime as runtime;
+use boss_node_services::{Activity, Sandbox, WakeState};
 use boss_proto::lifetime::Suspension;
 use boss_sandbox::SandboxId;
 use futures_util::future::join_all;
 use tokio::sync::{Mutex, watch};
 
-use crate::{
-    agent::{
-        activity::{Activity, WakeState},
-        engine::{messages::Progress, sandbox_tasks::Reply},
-        sandbox::Sandbox,
-    },
-    runtime,
-};
+use crate::{messages::Progress, sandbox_tasks::Reply};
 
 /// The delay before retrying a failed suspend or resume.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

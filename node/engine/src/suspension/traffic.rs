@@ -7,9 +7,8 @@ use std::{
     time::Duration,
 };
 
+use boss_node_services::Activity;
 use tokio::sync::Notify;
-
-use crate::agent::activity::Activity;
 
 /// The interface counters of the agent's network namespace. /sys may show a different namespace.
 const COUNTERS: &str = "/proc/thread-self/net/dev";
@@ -20,7 +19,7 @@ const POLL_INTERVAL_PER_LINK: Duration = Duration::from_micros(200);
 
 /// The watched links of a node. Clones share them.
 #[derive(Clone, Default)]
-pub(in crate::agent::engine) struct Traffic(Arc<TrafficState>);
+pub(crate) struct Traffic(Arc<TrafficState>);
 
 #[derive(Default)]
 struct TrafficState {
@@ -44,7 +43,7 @@ impl Traffic {
     }
 
     /// Polls the counters forever.
-    pub(in crate::agent::engine) async fn run(self) {
+    pub(crate) async fn run(self) {
         loop {
             let count = u32::try_from(self.links().len()).unwrap_or(u32::MAX);
             if count == 0 {

@@ -11,7 +11,7 @@ const OVERLAYFS: i64 = 0x794c_7630;
 
 /// Returns the size of those that the processes have in a writable layer or on the disk of `dir`.
 /// Blocks.
-pub(crate) fn bytes(processes: impl IntoIterator<Item = u32>, dir: &Path) -> u64 {
+pub fn bytes(processes: impl IntoIterator<Item = u32>, dir: &Path) -> u64 {
     let disk = dir.metadata().map(|dir| dir.dev()).ok();
     let descriptors = |pid| fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     let mut usage = DiskUsage::default();

@@ -25,7 +25,7 @@ const OPTIONS_BYTES_MAX: usize = 4_095;
 
 /// One image volume of a pod.
 #[derive(Debug, Clone)]
-pub(crate) struct ImageVolume {
+pub struct ImageVolume {
     volumes: Volumes,
     pod: Uid,
     name: String,
@@ -34,13 +34,13 @@ pub(crate) struct ImageVolume {
 
 impl Volumes {
     /// Returns the pod's image volume of this name, which may not exist yet.
-    pub(crate) fn image(&self, pod: &Uid, name: &str) -> ImageVolume {
+    pub fn image(&self, pod: &Uid, name: &str) -> ImageVolume {
         let dir = self.0.disk.join(pod.as_str()).join(format!("{DIR_PREFIX}{name}"));
         ImageVolume { volumes: self.clone(), pod: pod.clone(), name: name.to_owned(), dir }
     }
 
     /// Returns the image of every image volume, with its pod.
-    pub(crate) fn pinned_images(&self) -> Vec<(Uid, Digest)> {
+    pub fn pinned_images(&self) -> Vec<(Uid, Digest)> {
         let mut pinned = Vec::new();
         for pod in removal::entries(&self.0.disk).unwrap_or_default() {
             let entries = removal::entries(&self.0.disk.join(&pod)).unwrap_or_default();
@@ -55,23 +55,23 @@ impl Volumes {
 
 impl ImageVolume {
     /// The empty directory that is the source of the volume's mounts until the image is pulled.
-    pub(crate) fn placeholder(&self) -> PathBuf {
+    pub fn placeholder(&self) -> PathBuf {
         self.dir.join("placeholder")
     }
 
     /// Returns the digest that the volume is pinned to, if any.
-    pub(crate) fn digest(&self) -> Option<Digest> {
+    pub fn digest(&self) -> Option<Digest> {
         fs::read_to_string(self.dir.join(DIGEST_FILE)).ok()?.parse().ok()
     }
 
     /// Pins the volume to an image for the life of the pod.
-    pub(crate) fn pin(&self, digest: &Digest) -> io::Result<()> {
+    pub fn pin(&self, digest: &Digest) -> io::Result<()> {
         fs::write(self.dir.join(DIGEST_FILE), digest.to_string())
     }
 
     /// Mounts the layers, lowest first, unless they are mounted. Returns the mount point, which is
     /// among the in-memory volumes, so that it is unmounted with them and counts as no disk usage.
-    pub(crate) fn mount(&self, layers: &[PathBuf]) -> io::Result<PathBuf> {
+    pub fn mount(&self, layers: &[PathBuf]) -> io::Result<PathBuf> {
         let target = self.volumes.prepare_path(&self.pod, &self.name, Medium::Memory)?;
         create_private_directory(&target)?;
         if is_mounted(&target)? {
@@ -99,19 +99,19 @@ impl ImageVolume {
     }
 
     /// The path of the complete copy. It is not synced, so it is valid only until the next boot.
-    pub(crate) fn copy_path(&self) -> PathBuf {
+    pub fn copy_path(&self) -> PathBuf {
         self.dir.join(COPIES_DIR).join(boot_id())
     }
 
     /// Removes incomplete and outdated copies, and returns an unused path for a new one.
-    pub(crate) fn begin_copy(&self) -> io::Result<PathBuf> {
+    pub fn begin_copy(&self) -> io::Result<PathBuf> {
         let copies = self.dir.join(COPIES_DIR);
         removal::remove(&copies)?;
         Ok(copies.join(format!("{:016x}", rand::random::<u64>())))
     }
 
     /// Makes `files` the complete copy, and returns its path.
-    pub(crate) fn finish_copy(&self, files: &Path) -> io::Result<PathBuf> {
+    pub fn finish_copy(&self, files: &Path) -> io::Result<PathBuf> {
         let path = self.copy_path();
         fs::rename(files, &path)?;
         Ok(path)

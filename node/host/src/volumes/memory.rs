@@ -15,7 +15,7 @@ const RUNTIME_DIR_VARIABLE: &str = "XDG_RUNTIME_DIR";
 
 /// The agent's directory on a tmpfs, created on first use.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     name: String,
     directory: OnceLock<PathBuf>,
 }

@@ -15,7 +15,7 @@ const RETENTION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The store of pod records.
 #[derive(Debug)]
-pub(crate) struct PodRecords {
+pub struct PodRecords {
     root: PathBuf,
 }
 
@@ -24,13 +24,15 @@ impl PodRecords {
         Self { root }
     }
 
-    pub(crate) fn get(&self, uid: &str) -> Option<PodRecord> {
+    /// Reads a pod's record.
+    pub fn get(&self, uid: &str) -> Option<PodRecord> {
         let record = PodRecord::decode(&*fs::read(self.root.join(uid)).ok()?).ok();
         // A temporary file has another name than its record's uid.
         record.filter(|record| record.uid == uid)
     }
 
-    pub(crate) fn put(&self, record: &PodRecord) -> io::Result<()> {
+    /// Creates or replaces a pod's record.
+    pub fn put(&self, record: &PodRecord) -> io::Result<()> {
         if self.get(&record.uid).as_ref() == Some(record) {
             return Ok(());
         }
@@ -38,12 +40,13 @@ impl PodRecords {
         write_atomic(&self.root.join(&record.uid), &record.encode_to_vec(), PRIVATE)
     }
 
-    pub(crate) fn list(&self) -> io::Result<Vec<PodRecord>> {
+    /// Reads all records.
+    pub fn list(&self) -> io::Result<Vec<PodRecord>> {
         Ok(removal::entries(&self.root)?.iter().filter_map(|uid| self.get(uid)).collect())
     }
 
     /// Removes the records of the pods that left the node before the retention period.
-    pub(crate) fn remove_expired(&self) -> io::Result<()> {
+    pub fn remove_expired(&self) -> io::Result<()> {
         for uid in removal::entries(&self.root)? {
             let path = self.root.join(&uid);
             let modified = path.metadata().and_then(|metadata| metadata.modified());

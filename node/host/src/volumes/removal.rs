@@ -29,7 +29,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Removes the contents of a directory, but not the directory itself.
-pub(crate) fn remove_contents(directory: &Path) -> io::Result<()> {
+pub fn remove_contents(directory: &Path) -> io::Result<()> {
     fs::read_dir(directory)?.try_for_each(|entry| remove(&entry?.path()))
 }
 
@@ -54,7 +54,7 @@ fn unmount_volumes(dir: &Path) {
 }
 
 /// Gives the owner full access to a directory and all its subdirectories, where possible.
-pub(crate) fn make_accessible(dir: &Path) {
+pub fn make_accessible(dir: &Path) {
     let _ = fs::set_permissions(dir, Permissions::from_mode(0o700));
     let children = fs::read_dir(dir).into_iter().flatten().flatten();
     let dirs = children.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));

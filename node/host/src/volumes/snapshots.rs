@@ -26,35 +26,36 @@ const STATE_FILE: &str = "state";
 
 /// What the node knows about the directory of a snapshot, or about a staging directory.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct State {
+pub struct State {
+    /// The UID of the StorageSnapshot.
     #[prost(string, tag = "1")]
-    pub(crate) snapshot_uid: String,
+    pub snapshot_uid: String,
     /// The last incarnation of the cluster that is known to have had the snapshot.
     #[prost(uint64, tag = "2")]
-    pub(crate) incarnation: u64,
+    pub incarnation: u64,
     /// Whether all blobs, or all staged files, are on disk.
     #[prost(bool, tag = "3")]
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
     /// The name of the index, for a complete set of blobs.
     #[prost(string, tag = "4")]
-    pub(crate) digest: String,
+    pub digest: String,
     /// The result, if this node has read the source.
     #[prost(message, optional, tag = "5")]
-    pub(crate) captured: Option<CapturedStorage>,
+    pub captured: Option<CapturedStorage>,
     /// The revision of the staged snapshot.
     #[prost(uint64, tag = "6")]
-    pub(crate) revision: u64,
+    pub revision: u64,
     /// The uid of the source, if it is a pod whose memory was uploaded to the bucket.
     #[prost(string, tag = "7")]
-    pub(crate) uploaded_pod: String,
+    pub uploaded_pod: String,
     /// The uid of the source, if it is a claim that was uploaded to the bucket.
     #[prost(string, tag = "8")]
-    pub(crate) uploaded_claim: String,
+    pub uploaded_claim: String,
 }
 
 /// The store of snapshots and staging directories.
 #[derive(Debug)]
-pub(crate) struct SnapshotStore {
+pub struct SnapshotStore {
     root: PathBuf,
     claim_staging: PathBuf,
     state_lock: Mutex<()>,
@@ -62,33 +63,35 @@ pub(crate) struct SnapshotStore {
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(root: PathBuf, claim_staging: PathBuf, ledger: Ledger) -> Self {
+    /// Uses `root` for the snapshots, and does not create it yet.
+    pub fn new(root: PathBuf, claim_staging: PathBuf, ledger: Ledger) -> Self {
         Self { root, claim_staging, state_lock: Mutex::default(), ledger }
     }
 
-    pub(crate) fn ledger(&self) -> &Ledger {
+    /// The ledger that writes to this store must ask for room.
+    pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
     /// The directory with every blob that this node has.
-    pub(crate) fn blobs(&self) -> PathBuf {
+    pub fn blobs(&self) -> PathBuf {
         self.root.join("blobs")
     }
 
     /// The directory of a snapshot.
-    pub(crate) fn directory(&self, uid: &str) -> io::Result<PathBuf> {
+    pub fn directory(&self, uid: &str) -> io::Result<PathBuf> {
         Ok(self.root.join("snapshots").join(checked(uid)?))
     }
 
     /// The staging directory of a source. It is on the file system that will hold the files.
-    pub(crate) fn staging(&self, source: &StorageSource) -> io::Result<PathBuf> {
+    pub fn staging(&self, source: &StorageSource) -> io::Result<PathBuf> {
         let uid = checked(&source.uid)?;
         let root = if source.is_claim { &self.claim_staging } else { &self.root.join("staging") };
         Ok(root.join(uid))
     }
 
     /// The state of a directory; empty if it has none.
-    pub(crate) fn state(&self, dir: &Path) -> io::Result<State> {
+    pub fn state(&self, dir: &Path) -> io::Result<State> {
         match fs::read(dir.join(STATE_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(State::default()),
             bytes => State::decode(&*bytes?).map_err(io::Error::other),
@@ -96,7 +99,7 @@ impl SnapshotStore {
     }
 
     /// Changes the state of a directory durably, and creates the directory if necessary.
-    pub(crate) fn update(&self, dir: &Path, change: impl FnOnce(&mut State)) -> io::Result<()> {
+    pub fn update(&self, dir: &Path, change: impl FnOnce(&mut State)) -> io::Result<()> {
         let _guard = self.state_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.state(dir)?;
         let mut state = before.clone();
@@ -112,23 +115,23 @@ impl SnapshotStore {
     }
 
     /// Lists the directories of snapshots.
-    pub(crate) fn snapshot_directories(&self) -> io::Result<Vec<PathBuf>> {
+    pub fn snapshot_directories(&self) -> io::Result<Vec<PathBuf>> {
         children(&self.root.join("snapshots"))
     }
 
     /// Lists the staging directories.
-    pub(crate) fn staging_directories(&self) -> io::Result<Vec<PathBuf>> {
+    pub fn staging_directories(&self) -> io::Result<Vec<PathBuf>> {
         Ok([children(&self.root.join("staging"))?, children(&self.claim_staging)?].concat())
     }
 
     /// Adds a blob that the node already has to a directory. Returns `false` if it has none.
-    pub(crate) fn link(&self, dir: &Path, id: BlobId) -> bool {
+    pub fn link(&self, dir: &Path, id: BlobId) -> bool {
         let name = id.to_string();
         fs::hard_link(self.blobs().join(&name), dir.join(&name)).is_ok() || dir.join(name).exists()
     }
 
     /// Writes a blob into the directory of a snapshot, and syncs it.
-    pub(crate) fn put(&self, dir: &Path, id: BlobId, blob: &[u8]) -> io::Result<()> {
+    pub fn put(&self, dir: &Path, id: BlobId, blob: &[u8]) -> io::Result<()> {
         let partial = dir.join(format!("{id}.partial"));
         let path = dir.join(id.to_string());
         self.write_file(&partial, blob)?.sync_all()?;
@@ -141,7 +144,7 @@ impl SnapshotStore {
     }
 
     /// Writes a blob into a temporary directory, without syncing it.
-    pub(crate) fn put_temporary(&self, dir: &Path, id: BlobId, blob: &[u8]) -> io::Result<()> {
+    pub fn put_temporary(&self, dir: &Path, id: BlobId, blob: &[u8]) -> io::Result<()> {
         let partial = dir.join(format!("{id}.partial"));
         self.write_file(&partial, blob)?;
         fs::rename(partial, dir.join(id.to_string()))
@@ -155,7 +158,7 @@ impl SnapshotStore {
     }
 
     /// Removes the blobs that a snapshot does not need, and marks it as complete.
-    pub(crate) fn complete(&self, dir: &Path, digest: BlobId, index: &Index) -> io::Result<()> {
+    pub fn complete(&self, dir: &Path, digest: BlobId, index: &Index) -> io::Result<()> {
         let mut needed: Vec<_> = index.blobs().chain([digest]).collect();
         needed.sort_unstable();
         let mut found = 0;
@@ -177,7 +180,7 @@ impl SnapshotStore {
     }
 
     /// Reads a blob of a snapshot. Returns `None`, and discards it, if it is damaged.
-    pub(crate) fn read(&self, dir: &Path, id: BlobId) -> io::Result<Option<Vec<u8>>> {
+    pub fn read(&self, dir: &Path, id: BlobId) -> io::Result<Option<Vec<u8>>> {
         match fs::read(dir.join(id.to_string())) {
             Ok(blob) if BlobId::of(&blob) == id => Ok(Some(blob)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -196,7 +199,7 @@ impl SnapshotStore {
     }
 
     /// Removes a corrupt blob. The snapshots that have it become incomplete.
-    pub(crate) fn discard(&self, id: BlobId) -> io::Result<()> {
+    pub fn discard(&self, id: BlobId) -> io::Result<()> {
         tracing::warn!(blob = %id, "removing a corrupt blob of a StorageSnapshot");
         removal::remove(&self.blobs().join(id.to_string()))?;
         for dir in self.snapshot_directories()? {
@@ -210,7 +213,7 @@ impl SnapshotStore {
     }
 
     /// Reads the snapshots back, and returns those that are intact. Shared blobs are read once.
-    pub(crate) fn verify(&self, uids: Vec<String>) -> io::Result<Vec<String>> {
+    pub fn verify(&self, uids: Vec<String>) -> io::Result<Vec<String>> {
         let mut results: HashMap<BlobId, bool> = HashMap::new();
         let mut intact = Vec::new();
         for uid in uids {
@@ -230,13 +233,13 @@ impl SnapshotStore {
     }
 
     /// Removes a directory, if it exists. An interrupted removal leaves none that looks complete.
-    pub(crate) fn remove(&self, dir: &Path) -> io::Result<()> {
+    pub fn remove(&self, dir: &Path) -> io::Result<()> {
         removal::remove(&dir.join(STATE_FILE))?;
         removal::remove(dir)
     }
 
     /// Removes the blobs that no snapshot has.
-    pub(crate) fn remove_unused_blobs(&self) -> io::Result<()> {
+    pub fn remove_unused_blobs(&self) -> io::Result<()> {
         let is_unused = |path: &PathBuf| path.metadata().is_ok_and(|stat| stat.nlink() == 1);
         children(&self.blobs())?
             .into_iter()
@@ -246,11 +249,11 @@ impl SnapshotStore {
 }
 
 /// A directory that is removed when this is dropped.
-pub(crate) struct Scratch(pub(crate) PathBuf);
+pub struct Scratch(pub PathBuf);
 
 impl Scratch {
     /// Creates the directory, without anything that an earlier agent left in it.
-    pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
+    pub fn create(path: PathBuf) -> io::Result<Self> {
         removal::remove(&path)?;
         create_private_directory(&path)?;
         Ok(Self(path))

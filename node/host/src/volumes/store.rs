@@ -95,7 +95,8 @@ impl ClaimStore {
         &self.root
     }
 
-    pub(crate) fn directory(&self, id: &Uid) -> PathBuf {
+    /// The directory with a claim's files.
+    pub fn directory(&self, id: &Uid) -> PathBuf {
         self.root.join(id.as_str())
     }
 
@@ -117,7 +118,7 @@ impl ClaimStore {
 
     /// The uid of the snapshot from which the claim's directory was restored; empty if none.
     #[must_use]
-    pub fn restored_from(&self, id: &Uid) -> String {
+    pub(crate) fn restored_from(&self, id: &Uid) -> String {
         self.read_record(id).unwrap_or_default().restored_from
     }
 
@@ -317,7 +318,8 @@ impl ClaimStore {
         paths.iter().try_for_each(|path| removal::remove(&path.with_extension(ERASED_EXTENSION)))
     }
 
-    pub(crate) fn path_of(&self, entry: &Entry) -> PathBuf {
+    /// The directory of an entry, which may be in the trash.
+    pub fn path_of(&self, entry: &Entry) -> PathBuf {
         if entry.is_trashed { self.trash_path(&entry.id) } else { self.directory(&entry.id) }
     }
 

@@ -17,17 +17,13 @@ use super::{
     tree::{Entry, Kind},
     tree_of,
 };
-use crate::artifacts::{Error, ImageGuard, Images, digest, unpack::Attributes};
+use crate::{Error, ImageGuard, Images, digest, unpack::Attributes};
 
 const READ_BYTES: usize = 64 << 10;
 
 impl Images {
     /// Returns a digest of the files that `copy` selects. Dropping the future cancels it.
-    pub(crate) async fn checksum_image(
-        &self,
-        image: ImageGuard,
-        copy: Copy,
-    ) -> Result<String, Error> {
+    pub async fn checksum_image(&self, image: ImageGuard, copy: Copy) -> Result<String, Error> {
         let _permit = self.unpacking().await?;
         let cancelled = CancellationToken::new();
         let _cancel_on_drop = cancelled.clone().drop_guard();

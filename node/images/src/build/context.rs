@@ -21,7 +21,7 @@ use super::{
     storage::{self, touch},
     tree::{Entry, Kind, Tree},
 };
-use crate::artifacts::{Digest, Error, Images, digest, unpack::clean};
+use crate::{Digest, Error, Images, digest, unpack::clean};
 
 const MANIFEST_BYTES_MAX: u64 = 128 << 20;
 /// The protobuf key of `ContextManifest.entries`.
@@ -31,7 +31,7 @@ const FILES_PER_UPLOAD_MAX: usize = 10_000;
 
 impl Images {
     /// Returns the digests that the namespace has no file for, and marks the others as used.
-    pub(crate) async fn missing_context_files(
+    pub async fn missing_context_files(
         &self,
         namespace: &str,
         mut digests: Vec<String>,
@@ -45,7 +45,7 @@ impl Images {
     }
 
     /// Stores the files of an upload, and returns their digests.
-    pub(crate) async fn store_context_files(
+    pub async fn store_context_files(
         &self,
         namespace: &str,
         mut chunks: mpsc::Receiver<v1::UploadContextRequest>,
@@ -63,7 +63,7 @@ impl Images {
     }
 
     /// Returns a digest of the context files that each instruction reads, without their times.
-    pub(crate) async fn checksum_context(
+    pub async fn checksum_context(
         &self,
         namespace: &str,
         manifest: String,
@@ -85,7 +85,7 @@ fn receive(
     chunks: &mut mpsc::Receiver<v1::UploadContextRequest>,
     partial: &Path,
     dir: &Path,
-    ledger: &crate::disk::Ledger,
+    ledger: &boss_node_host::disk::Ledger,
     measure: impl Fn() -> u64,
 ) -> io::Result<Vec<String>> {
     let mut digests = Vec::new();

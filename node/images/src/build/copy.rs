@@ -16,7 +16,7 @@ use super::{
     select::{self, Selection},
     tree::{Entry, Kind, Tree},
 };
-use crate::artifacts::{Digest, digest::Hashing};
+use crate::{Digest, digest::Hashing};
 
 const DIRECTORY_MODE: u32 = 0o755;
 

@@ -24,19 +24,19 @@ use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 use percent_encoding::percent_decode_str;
 
-use crate::{artifacts::registry::Http, redirect};
+use crate::{redirect, registry::Http};
 
 /// The subcommand of `boss-node`.
 pub const COMMAND: &str = "download";
 const REDIRECTS_MAX: usize = 10;
 
 /// The file in the sandbox's root directory for the source with this index.
-pub(crate) fn file_name(index: usize) -> PathBuf {
+pub fn file_name(index: usize) -> PathBuf {
     format!(".boss-download-{index}").into()
 }
 
 /// Runs the subcommand. The arguments are pairs of a file and its URL.
-pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
+pub fn run(args: &mut dyn Iterator<Item = OsString>) -> ExitCode {
     let Err(error) = download_all(args) else { return ExitCode::SUCCESS };
     let hint = "check the URL and the build's egress rules";
     let _ = writeln!(io::stderr(), "cannot download: {error}; {hint}");

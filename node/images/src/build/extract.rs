@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_node_host::disk::Ledger;
 use tar::EntryType;
 use tokio_util::sync::CancellationToken;
 
@@ -16,12 +17,11 @@ use super::{
     path_error,
     tree::{Entry, Kind, Tree},
 };
-use crate::artifacts::{
+use crate::{
     decompress::{Bounded, Budget, decompress},
     guarded::DiskGuardReader,
     unpack::{self, Archive, HEADER_BYTES_MAX, clean, remove_tree},
 };
-use crate::disk::Ledger;
 
 const BZIP2: &[u8] = b"BZh";
 const XZ: &[u8] = b"\xfd7zXZ\0";

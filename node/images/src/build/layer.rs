@@ -11,7 +11,7 @@ use std::{
 use tar::EntryType;
 
 use super::tree::{Entry, Kind, Tree};
-use crate::artifacts::pack;
+use crate::pack;
 
 /// Two blocks of zeros end an archive.
 const TRAILER_BYTES: u64 = 1_024;

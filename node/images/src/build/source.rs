@@ -6,14 +6,14 @@ use boss_proto::{snapshots::LAYERS_MAX, v1};
 use tokio_util::sync::CancellationToken;
 
 use super::{Area, architecture, build_error, context};
-use crate::artifacts::{
+use crate::{
     Error, Image, ImageConfig, Images, Reference, blobs::LocatedBlob, capture::config_json,
     decompress::decompress, index::Access, snapshots::snapshot_digest,
 };
 
 impl Images {
     /// Stores a namespace's uploaded layers as a snapshot. Dropping the future cancels it.
-    pub(crate) async fn load_layers(
+    pub async fn load_layers(
         &self,
         namespace: &str,
         call: v1::LoadLayersCall,
@@ -35,12 +35,12 @@ impl Images {
     }
 
     /// Whether the image of this name came from an archive.
-    pub(crate) fn has_imported(&self, name: &Reference) -> bool {
+    pub fn has_imported(&self, name: &Reference) -> bool {
         self.find_any(name).is_some_and(|(_, image)| image.is_imported)
     }
 
     /// Describes how an image was pulled under this name.
-    pub(crate) fn describe_pull(&self, name: &Reference, image: &Image) -> v1::PulledImage {
+    pub fn describe_pull(&self, name: &Reference, image: &Image) -> v1::PulledImage {
         // Registries and signatures know a multi-platform image by the digest of its index.
         let index = image.names.iter().find_map(|other| {
             let other: Reference = other.parse().ok()?;

@@ -9,14 +9,12 @@ use std::{
     sync::{LazyLock, MutexGuard, PoisonError},
 };
 
+use boss_node_host::disk::{Item, Owner};
 use boss_proto::disk::DataKind;
 use boss_sandbox::{disk_usage::DiskUsage, proc_stat::boot_id};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
 
-use crate::{
-    artifacts::{Error, Images, unpack::remove_tree},
-    disk::{Item, Owner},
-};
+use crate::{Error, Images, unpack::remove_tree};
 
 const MINUTE_S: u64 = 60;
 const DAY_S: u64 = 24 * 60 * MINUTE_S;
@@ -29,8 +27,10 @@ static BOOT_ID: LazyLock<String> = LazyLock::new(boot_id);
 
 /// A category of files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Area {
+pub enum Area {
+    /// The files of uploaded build contexts.
     Contexts,
+    /// The directories of `RUN --mount=type=cache`.
     CacheMounts,
     /// The output of finished steps.
     Output,
@@ -67,29 +67,29 @@ impl Area {
 
 impl Images {
     /// The namespace's directory in an area. It may not exist yet.
-    pub(crate) fn build_dir(&self, area: Area, namespace: &str) -> PathBuf {
+    pub fn build_dir(&self, area: Area, namespace: &str) -> PathBuf {
         self.settings().dir.join("builds").join(&*BOOT_ID).join(area.name()).join(namespace)
     }
 
     /// Removes one item of an area.
-    pub(crate) async fn remove_build_files(&self, item: PathBuf) -> Result<(), Error> {
+    pub async fn remove_build_files(&self, item: PathBuf) -> Result<(), Error> {
         self.run_build_task(move |_| remove_tree(&item)).await
     }
 
     /// The namespaces that have cache mounts.
-    pub(crate) fn cache_mount_namespaces(&self) -> Vec<String> {
+    pub fn cache_mount_namespaces(&self) -> Vec<String> {
         children(&self.build_dir(Area::CacheMounts, "")).map(|dir| file_name(&dir)).collect()
     }
 
     /// The size of each namespace's cache mounts when they were last trimmed.
-    pub(crate) fn cache_mount_sizes(&self) -> BTreeMap<String, u64> {
+    pub fn cache_mount_sizes(&self) -> BTreeMap<String, u64> {
         let mut sizes = self.cache_mounts();
         sizes.retain(|_, bytes| *bytes > 0);
         sizes.clone()
     }
 
     /// Removes a namespace's expired cache mounts, and the least recently used ones above its quota.
-    pub(crate) async fn trim_cache_mounts(
+    pub async fn trim_cache_mounts(
         &self,
         namespace: String,
         quota: Option<u64>,
@@ -107,7 +107,7 @@ impl Images {
     }
 
     /// Removes expired contexts and output, and the files of earlier boots.
-    pub(crate) async fn collect_build_files(&self) -> Result<(), Error> {
+    pub async fn collect_build_files(&self) -> Result<(), Error> {
         self.run_build_task(move |store| {
             for area in [Area::Contexts, Area::Output] {
                 for namespace in children(&store.build_dir(area, "")) {
@@ -121,7 +121,7 @@ impl Images {
     }
 
     /// Lists the files of builds for the ledger. Blocks.
-    pub(crate) fn build_items(
+    pub fn build_items(
         &self,
         has_running_step: bool,
         is_in_use: &(impl Fn(&Path) -> bool + Clone + Send + Sync + 'static),
@@ -159,7 +159,7 @@ impl Images {
     }
 
     /// Marks the node as building until shortly after the result is dropped.
-    pub(crate) fn begin_build_call(&self) -> impl Drop + Send + use<> {
+    pub fn begin_build_call(&self) -> impl Drop + Send + use<> {
         struct Call(Images);
         impl Drop for Call {
             fn drop(&mut self) {
@@ -256,6 +256,6 @@ pub(super) fn touch(path: &Path) -> io::Result<()> {
 }
 
 /// Lists a directory, which counts as empty if it is missing.
-pub(crate) fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }

@@ -19,7 +19,7 @@ use rustix::fs::{Timespec, lgetxattr};
 use tar::EntryType;
 
 use super::{owner::Owner, path_error};
-use crate::artifacts::unpack::{Attributes, OPAQUE_XATTRS, OVERRIDE_STAT_XATTR, xattrs};
+use crate::unpack::{Attributes, OPAQUE_XATTRS, OVERRIDE_STAT_XATTR, xattrs};
 
 const SETGID: u32 = 0o2000;
 /// The kernel's limits for one path.

@@ -9,7 +9,7 @@ use boss_dockerfile::ReplacedVariable;
 use boss_proto::v1;
 use boss_sandbox::variables::{DEFAULT_PATH, expand};
 
-use crate::artifacts::ImageConfig;
+use crate::ImageConfig;
 
 /// Applies the container's variables, command and arguments. `start_time` names the variables
 /// that the container got at its start.

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use boss_proto::{snapshots, v1};
 
 use super::{Subject, lease::Lease, lock, original::Original};
-use crate::artifacts::{
+use crate::{
     Digest, Error, ImageGuard, Images, Reference, check_architecture,
     index::{Access, Record, Snapshot},
     resolved_names,
@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const INDEXING_DELAY: Duration = Duration::from_secs(1);
 
 /// How the node gets an image.
-pub(in crate::artifacts) enum FirstUse {
+pub(crate) enum FirstUse {
     Loaded(Box<ImageGuard>),
     /// It must fetch the layers, and index them if it has the lease.
     Whole(Option<Box<Lease>>),
@@ -28,7 +28,7 @@ pub(in crate::artifacts) enum FirstUse {
 
 impl Images {
     /// Records the image without its content, if it has an index. The caller has checked the access.
-    pub(in crate::artifacts) async fn load_from_index(
+    pub(crate) async fn load_from_index(
         &self,
         subject: &Subject,
         record: &Record,
@@ -79,7 +79,7 @@ impl Images {
     }
 
     /// Loads a snapshot or an imported image of other nodes from its index, if it has one.
-    pub(crate) async fn load_resolved(
+    pub async fn load_resolved(
         &self,
         request: &v1::ResolveImageRequest,
         resolved: &v1::ResolvedImage,
@@ -109,7 +109,7 @@ impl Images {
     }
 
     /// Has a snapshot or an imported image indexed, now that a pod uses it.
-    pub(crate) fn index_resolved(
+    pub fn index_resolved(
         &self,
         request: &v1::ResolveImageRequest,
         resolved: &v1::ResolvedImage,
@@ -121,7 +121,7 @@ impl Images {
     }
 
     /// Has an image indexed that was imported or pulled before a pod used it.
-    pub(in crate::artifacts) fn index_present(&self, name: &Reference, digest: &Digest) {
+    pub(crate) fn index_present(&self, name: &Reference, digest: &Digest) {
         self.index_once(digest, |record| match record.is_imported() {
             true => Subject::Imported { name: name.to_string(), digest: digest.clone() },
             false => Subject::Pulled {
@@ -132,7 +132,7 @@ impl Images {
     }
 
     /// Indexes the layers that a pull has fetched.
-    pub(in crate::artifacts) fn index_pulled(&self, lease: Lease, layers: Vec<Digest>) {
+    pub(crate) fn index_pulled(&self, lease: Lease, layers: Vec<Digest>) {
         let original = Original::local(self, layers);
         self.index_later(move |store| async move { store.index_if_room(&lease, original).await });
     }

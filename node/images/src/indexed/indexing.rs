@@ -9,6 +9,7 @@ use std::{
 };
 
 use boss_chunks::{BlobId, BlobSet, Index, Indexer, Key, Manifest, Source};
+use boss_node_host::volumes::snapshots::SnapshotStore;
 use boss_proto::{
     image_indexes::{self, Origin},
     quantity::Bytes,
@@ -16,10 +17,7 @@ use boss_proto::{
 };
 
 use super::{Subject, failure, lease::Lease, lock, original::Original, packs, request};
-use crate::{
-    artifacts::{Credentials, Digest, Error, Images, digest},
-    volumes::snapshots::SnapshotStore,
-};
+use crate::{Credentials, Digest, Error, Images, digest};
 
 /// A catalog with more chunks starts again from the most recently used images. Each takes about 100
 /// bytes of memory.
@@ -109,7 +107,7 @@ impl Catalog {
 
 impl Images {
     /// Serves one of the two steps of `bossctl image prepare`, and returns the resolved image.
-    pub(crate) async fn prepare(&self, call: v1::PrepareCall) -> Result<v1::IndexedImage, Error> {
+    pub async fn prepare(&self, call: v1::PrepareCall) -> Result<v1::IndexedImage, Error> {
         let image = call.image.unwrap_or_default();
         let credentials = match &call.request.unwrap_or_default().docker_config[..] {
             [] => Vec::new(),

@@ -11,10 +11,10 @@ use tokio::sync::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::request;
-use crate::artifacts::{Error, Images, digest};
+use crate::{Error, Images, digest};
 
 /// A lease, which is renewed until this is dropped.
-pub(in crate::artifacts) struct Lease {
+pub(crate) struct Lease {
     pub(super) image: v1::IndexedImage,
     pub(super) scope: String,
     pub(super) secret: Bytes,

@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::artifacts::{Error, Images};
+use crate::{Error, Images};
 
 const TOKEN_LIFETIME_S: u64 = 24 * 3_600;
 const CONNECTIONS_MAX: usize = 1_024;

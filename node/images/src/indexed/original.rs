@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_util::io::SyncIoBridge;
 
 use super::{Subject, failure};
-use crate::artifacts::{
+use crate::{
     Credentials, Digest, Error, Images, Peers, Reference,
     documents::Descriptor,
     index::Access,
@@ -25,10 +25,10 @@ use crate::artifacts::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A snapshot or an imported image, and the transport to the nodes that have it.
-type Copies = (v1::ResolvedImage, Box<dyn Peers + Send>);
+pub type Copies = (v1::ResolvedImage, Box<dyn Peers + Send>);
 
 /// The agent's access to the originals of images.
-pub(crate) trait Originals: Send + Sync {
+pub trait Originals: Send + Sync {
     /// Reads the pull secrets of a pod.
     fn credentials<'a>(
         &'a self,

@@ -11,6 +11,10 @@ use std::{
 
 use boss_base::files::{PRIVATE, write_atomic};
 use boss_chunks::{BLOB_BYTES_MAX, BlobId};
+use boss_node_host::{
+    disk::{Item, Owner, Scope, Store},
+    volumes::snapshots::SnapshotStore,
+};
 use boss_proto::{
     disk::DataKind,
     image_indexes::{self, Origin},
@@ -20,11 +24,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 
 use super::{Cluster, failure, lock, request};
-use crate::{
-    artifacts::{Error, Images, REVIEW_UIDS_MAX},
-    disk::{Item, Owner, Scope, Store},
-    volumes::snapshots::SnapshotStore,
-};
+use crate::{Error, Images, REVIEW_UIDS_MAX};
 
 /// The file with the image's `ImageIndexSpec`. Its modification time is the time of last use.
 const SPEC_FILE: &str = "spec";
@@ -95,7 +95,7 @@ impl Cluster {
 
 impl Images {
     /// Serves a server's request for an image's blobs. The server has authorized it.
-    pub(crate) async fn serve_content(
+    pub async fn serve_content(
         &self,
         call: v1::ImageContentCall,
     ) -> Result<v1::StorageAnswer, Error> {

@@ -18,7 +18,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::OnceCell;
 
 use super::{IndexedLayer, Subject, failure, lock, request};
-use crate::artifacts::{Error, Images};
+use crate::{Error, Images};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A node whose agent only restarts is back before its images are indexed again.
@@ -69,7 +69,7 @@ impl Remotes {
 }
 
 /// An image whose content is in the cluster.
-pub(in crate::artifacts) struct Remote {
+pub(crate) struct Remote {
     store: Images,
     subject: Subject,
     state: Mutex<State>,
@@ -88,7 +88,7 @@ struct State {
 
 impl Images {
     /// Returns the reader of an image. It asks the servers on first use.
-    pub(in crate::artifacts) fn remote(&self, subject: &Subject) -> Arc<Remote> {
+    pub(crate) fn remote(&self, subject: &Subject) -> Arc<Remote> {
         let new = || {
             Arc::new(Remote {
                 store: self.clone(),
@@ -102,20 +102,17 @@ impl Images {
 }
 
 impl Remote {
-    pub(in crate::artifacts) fn subject(&self) -> &Subject {
+    pub(crate) fn subject(&self) -> &Subject {
         &self.subject
     }
 
     /// Returns the layers, lowest first.
-    pub(in crate::artifacts) async fn layers(&self) -> Result<Vec<IndexedLayer>, Error> {
+    pub(crate) async fn layers(&self) -> Result<Vec<IndexedLayer>, Error> {
         layers_of(&*self.index().await?)
     }
 
     /// Fetches the list of a layer's files. Asks each source once.
-    pub(in crate::artifacts) async fn manifest(
-        &self,
-        layer: &IndexedLayer,
-    ) -> Result<Arc<Manifest>, Error> {
+    pub(crate) async fn manifest(&self, layer: &IndexedLayer) -> Result<Arc<Manifest>, Error> {
         let (manifest, locations) = self.read_manifest(&*self.index().await?, layer.id).await?;
         // Another image with this layer may have set them.
         let _ = self.locations(layer.id)?.set(locations);
@@ -123,10 +120,7 @@ impl Remote {
     }
 
     /// Returns verified chunks, of at most 15 MiB together. Waits while a source may come back.
-    pub(in crate::artifacts) async fn fetch(
-        &self,
-        ids: &[[u8; 32]],
-    ) -> Result<Vec<Vec<u8>>, Error> {
+    pub(crate) async fn fetch(&self, ids: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, Error> {
         let started = self.store.monotonic();
         let mut deadline = started + FETCH_TIMEOUT;
         loop {
@@ -169,14 +163,14 @@ impl Remote {
     }
 
     /// Returns what the first start of the image has stored.
-    pub(in crate::artifacts) async fn prefetch_list(&self) -> Option<Vec<u8>> {
+    pub(crate) async fn prefetch_list(&self) -> Option<Vec<u8>> {
         let index = self.index().await.ok()?;
         let blob = self.read_blob(&index, index.spec.prefetch_list.parse().ok()?).await.ok()?;
         index.key.open(PREFETCH_LABEL, blob)
     }
 
     /// Replaces the list for later starts.
-    pub(in crate::artifacts) async fn store_prefetch_list(&self, list: Vec<u8>) {
+    pub(crate) async fn store_prefetch_list(&self, list: Vec<u8>) {
         let store = async {
             let index = self.index().await?;
             let prefetch_list = index.key.seal(PREFETCH_LABEL, &list).map_err(failure)?.into();

@@ -21,7 +21,7 @@ use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::Channel;
 
 use super::{Cluster, failure, lock, remote::ResolvedIndex};
-use crate::artifacts::{Error, Images};
+use crate::{Error, Images};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a source has for one read. One that has failed recently gets [`PENALTY`] instead,

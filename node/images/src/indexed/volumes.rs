@@ -3,24 +3,18 @@
 use std::{collections::BTreeSet, fs, io};
 
 use boss_chunks::Index;
+use boss_node_host::volumes::snapshots::Scratch;
 
 use super::{IndexedLayer, Remote, Subject, failure};
 use crate::{
-    artifacts::{
-        Digest, Error, ImageGuard, Images, digest,
-        index::{Access, Record, Source},
-        unpack::Unpacked,
-    },
-    volumes::snapshots::Scratch,
+    Digest, Error, ImageGuard, Images, digest,
+    index::{Access, Record, Source},
+    unpack::Unpacked,
 };
 
 impl Images {
     /// Returns the files of a snapshot that a pod of this node mounts.
-    pub(crate) async fn volume_snapshot(
-        &self,
-        namespace: &str,
-        name: &str,
-    ) -> Result<ImageGuard, Error> {
+    pub async fn volume_snapshot(&self, namespace: &str, name: &str) -> Result<ImageGuard, Error> {
         let subject =
             |uid| Subject::Volume { namespace: namespace.to_owned(), name: name.to_owned(), uid };
         let resolved = self.look_up_index(&subject(String::new()).to_proto()).await?;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::{Layers, write_metadata};
-use crate::artifacts::{
+use crate::{
     Digest, Error,
     decompress::{Bounded, Budget},
     digest::{self, Hashing},
@@ -37,31 +37,31 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// The digest and size of the bytes that a layer or a file represents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(in crate::artifacts) struct Archive {
-    pub(in crate::artifacts) digest: Digest,
-    pub(in crate::artifacts) bytes: u64,
-    pub(in crate::artifacts) is_file: bool,
+pub(crate) struct Archive {
+    pub(crate) digest: Digest,
+    pub(crate) bytes: u64,
+    pub(crate) is_file: bool,
 }
 
 /// A layer or a file that has no name yet. It is removed on drop unless it has been committed.
 #[derive(Debug)]
-pub(in crate::artifacts) struct Staged {
+pub(crate) struct Staged {
     dir: PathBuf,
     is_file: bool,
 }
 
 impl Staged {
-    pub(in crate::artifacts) fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Moves the file at `path`, which must be on the store's file system, in as the plain file.
-    pub(in crate::artifacts) fn take_file(&self, path: &Path) -> Result<(), Error> {
+    pub(crate) fn take_file(&self, path: &Path) -> Result<(), Error> {
         fs::rename(path, self.dir.join("fs").join(FILE)).map_err(Error::io("store", path))
     }
 
     /// Creates the plain file. Blocks.
-    pub(in crate::artifacts) fn write_file(&self, mut source: impl Read) -> io::Result<()> {
+    pub(crate) fn write_file(&self, mut source: impl Read) -> io::Result<()> {
         let mut file = File::create(self.dir.join("fs").join(FILE))?;
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         let zeros = vec![0_u8; CHUNK_BYTES];
@@ -78,7 +78,7 @@ impl Staged {
     }
 
     /// Computes and records the digest. Blocks.
-    pub(in crate::artifacts) fn seal(&self) -> Result<Archive, Error> {
+    pub(crate) fn seal(&self) -> Result<Archive, Error> {
         let hash = || {
             let mut source = Hashing::sha256(open(&self.dir, self.is_file)?);
             let bytes = source.drain()?;
@@ -119,22 +119,18 @@ impl Archive {
 impl Layers {
     /// The archive of the layer or file with this name; `None` if it is absent or cannot be
     /// reproduced.
-    pub(in crate::artifacts) fn archive(&self, name: &Digest) -> Option<Archive> {
+    pub(crate) fn archive(&self, name: &Digest) -> Option<Archive> {
         Archive::read(&self.metadata_dir(name))
     }
 
     /// Opens the bytes of a layer or file, without verifying them.
-    pub(in crate::artifacts) fn read(
-        &self,
-        name: &Digest,
-        is_file: bool,
-    ) -> io::Result<Box<dyn Read>> {
+    pub(crate) fn read(&self, name: &Digest, is_file: bool) -> io::Result<Box<dyn Read>> {
         let mounted = self.only_lazy(name).map(|lazy| lazy.mount_point.clone());
         open(&mounted.unwrap_or_else(|| self.layer_dir(name)), is_file)
     }
 
     /// Unpacks a mounted lazy layer under its own name. Blocks.
-    pub(in crate::artifacts) fn unpack_lazy(&self, name: &Digest) -> Result<(), Error> {
+    pub(crate) fn unpack_lazy(&self, name: &Digest) -> Result<(), Error> {
         let Some(archive) = self.archive(name) else {
             let files = self.fs_dir(name);
             let staged = self.stage_copy(
@@ -151,21 +147,21 @@ impl Layers {
     }
 
     /// The path of a plain file.
-    pub(in crate::artifacts) fn file(&self, name: &Digest) -> PathBuf {
+    pub(crate) fn file(&self, name: &Digest) -> PathBuf {
         self.fs_dir(name).join(FILE)
     }
 
     /// Marks a blob that no longer matches its digest. Containers that use it keep it.
-    pub(in crate::artifacts) fn mark_damaged(&self, name: &Digest) {
+    pub(crate) fn mark_damaged(&self, name: &Digest) {
         let _ = fs::remove_file(self.layer_dir(name).join(ARCHIVE));
     }
 
     /// The digest of the copy that was made of a layer without an archive.
-    pub(in crate::artifacts) fn copy_of(&self, name: &Digest) -> Option<Digest> {
+    pub(crate) fn copy_of(&self, name: &Digest) -> Option<Digest> {
         fs::read_to_string(self.metadata_dir(name).join(COPY)).ok()?.parse().ok()
     }
 
-    pub(in crate::artifacts) fn record_copy(&self, name: &Digest, copy: &Digest) {
+    pub(crate) fn record_copy(&self, name: &Digest, copy: &Digest) {
         // If this fails, the layer is just copied again.
         let _ = fs::write(self.metadata_dir(name).join(COPY), copy.as_str());
     }
@@ -188,29 +184,25 @@ impl Layers {
     }
 
     /// Whether the layer was unpacked, and not derived from others.
-    pub(in crate::artifacts) fn is_from_archive(&self, name: &Digest) -> bool {
+    pub(crate) fn is_from_archive(&self, name: &Digest) -> bool {
         self.layer_dir(name).join(RECORD).exists()
     }
 
     /// Unpacks and verifies a layer without adding it to the store. Blocks.
-    pub(in crate::artifacts) fn stage_layer(
-        &self,
-        layer: &Digest,
-        packed: impl Read,
-    ) -> Result<Staged, Error> {
+    pub(crate) fn stage_layer(&self, layer: &Digest, packed: impl Read) -> Result<Staged, Error> {
         let staged = self.stage(false)?;
         self.unpack(layer, packed, Budget::new(self.bytes_max), &staged.dir)?;
         Ok(staged)
     }
 
     /// Creates an empty staging directory for a plain file.
-    pub(in crate::artifacts) fn stage_file(&self) -> Result<Staged, Error> {
+    pub(crate) fn stage_file(&self) -> Result<Staged, Error> {
         self.stage(true)
     }
 
     /// Copies an overlayfs upper directory. `first_user` is the host uid of the container's root,
     /// unless that is 0. Empty `mount_points` are left out. Blocks.
-    pub(in crate::artifacts) fn stage_copy(
+    pub(crate) fn stage_copy(
         &self,
         directory: &Path,
         first_user: Option<u32>,
@@ -233,11 +225,7 @@ impl Layers {
     }
 
     /// Unpacks an archive below `dir`, outside the store, and returns the root of its files. Blocks.
-    pub(in crate::artifacts) fn unpack_into(
-        &self,
-        archive: impl Read,
-        dir: &Path,
-    ) -> Result<PathBuf, Error> {
+    pub(crate) fn unpack_into(&self, archive: impl Read, dir: &Path) -> Result<PathBuf, Error> {
         let root = dir.join("fs");
         let split = fs::create_dir_all(&root).and_then(|()| Split::create(&dir.join(RECORD)));
         let split = split.map_err(Error::io("write", dir))?;
@@ -248,7 +236,7 @@ impl Layers {
     }
 
     /// Unpacks an archive that this node generates. Blocks.
-    pub(in crate::artifacts) fn stage_archive(
+    pub(crate) fn stage_archive(
         &self,
         archive: impl Read,
         bytes_max: u64,
@@ -273,16 +261,12 @@ impl Layers {
     }
 
     /// Commits a sealed blob under `name`.
-    pub(in crate::artifacts) fn commit_staged(
-        &self,
-        name: &Digest,
-        staged: &Staged,
-    ) -> Result<(), Error> {
+    pub(crate) fn commit_staged(&self, name: &Digest, staged: &Staged) -> Result<(), Error> {
         self.commit(name, &staged.dir).map_err(|error| self.with_store_path(error))
     }
 
     /// Returns an unused path in the staging directory, which is emptied when the agent starts.
-    pub(in crate::artifacts) fn staging_path(&self) -> PathBuf {
+    pub(crate) fn staging_path(&self) -> PathBuf {
         self.staging_dir().join(format!("{:016x}", rand::random::<u64>()))
     }
 
@@ -292,7 +276,7 @@ impl Layers {
         Ok(staged)
     }
 
-    pub(in crate::artifacts) fn layer_dir(&self, name: &Digest) -> PathBuf {
+    pub(crate) fn layer_dir(&self, name: &Digest) -> PathBuf {
         self.layers_dir().join(digest::file_name(name))
     }
 }

@@ -22,7 +22,7 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{Archive, IMPLICIT, archives::ARCHIVE, list_dir, read_size, write_metadata};
-use crate::artifacts::{
+use crate::{
     Digest, Error, digest,
     indexed::{Remote, Subject},
     lazy::{Readahead, lock},
@@ -34,40 +34,40 @@ const MANIFEST: &str = "manifest";
 const SOURCE: &str = "source.json";
 
 /// The lazy layers of one store.
-pub(in crate::artifacts) struct LazyLayers {
-    pub(in crate::artifacts) dir: PathBuf,
+pub(crate) struct LazyLayers {
+    pub(crate) dir: PathBuf,
     /// The parent of their mount points. Sandboxes record it, so it never changes.
-    pub(in crate::artifacts) mounts: PathBuf,
+    pub(crate) mounts: PathBuf,
     secret: String,
     by_name: Mutex<BTreeMap<Digest, Arc<LazyLayer>>>,
     by_archive: Mutex<BTreeMap<Digest, BTreeSet<Digest>>>,
 }
 
 /// One lazy layer.
-pub(in crate::artifacts) struct LazyLayer {
-    pub(in crate::artifacts) name: Digest,
-    pub(in crate::artifacts) dir: PathBuf,
-    pub(in crate::artifacts) mount_point: PathBuf,
+pub(crate) struct LazyLayer {
+    pub(crate) name: Digest,
+    pub(crate) dir: PathBuf,
+    pub(crate) mount_point: PathBuf,
     /// The image that it was first loaded for.
-    pub(in crate::artifacts) subject: Subject,
+    pub(crate) subject: Subject,
     /// Whether it is mounted. Locked while that changes, and while it is merged with lower layers.
-    pub(in crate::artifacts) is_mounted: Mutex<bool>,
+    pub(crate) is_mounted: Mutex<bool>,
     /// Locked while it is added or unpacked.
-    pub(in crate::artifacts) writing: Arc<tokio::sync::Mutex<()>>,
-    pub(in crate::artifacts) state: Mutex<State>,
+    pub(crate) writing: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) state: Mutex<State>,
 }
 
 /// The state of a layer that is or was recently mounted.
 #[derive(Default)]
-pub(in crate::artifacts) struct State {
-    pub(in crate::artifacts) device: Option<Arc<Device>>,
+pub(crate) struct State {
+    pub(crate) device: Option<Arc<Device>>,
     /// The images in use through which content can be fetched, the newest last.
-    pub(in crate::artifacts) remotes: Vec<(Digest, Arc<Remote>)>,
-    pub(in crate::artifacts) readahead: Readahead,
-    pub(in crate::artifacts) places: Option<Arc<Places>>,
-    pub(in crate::artifacts) last_used_s: u64,
+    pub(crate) remotes: Vec<(Digest, Arc<Remote>)>,
+    pub(crate) readahead: Readahead,
+    pub(crate) places: Option<Arc<Places>>,
+    pub(crate) last_used_s: u64,
     /// Whether all content was requested for a pin, and none can have been evicted since.
-    pub(in crate::artifacts) is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 /// The file and the offset of each chunk in the unpacked copy of a layer.
@@ -110,7 +110,7 @@ impl LazyLayers {
     }
 
     /// Returns the secret, and stores it on first use.
-    pub(in crate::artifacts) fn secret(&self) -> io::Result<&str> {
+    pub(crate) fn secret(&self) -> io::Result<&str> {
         if !self.dir.join("secret").exists() {
             create_private_directory(&self.dir)?;
             write_atomic(&self.dir.join("secret"), self.secret.as_bytes(), PRIVATE)?;
@@ -119,12 +119,12 @@ impl LazyLayers {
     }
 
     /// The name of the layer with this index.
-    pub(in crate::artifacts) fn name(&self, index: BlobId) -> Digest {
+    pub(crate) fn name(&self, index: BlobId) -> Digest {
         digest::compute(format!("{} {index}", self.secret).as_bytes())
     }
 
     /// Returns a layer, which is incomplete if it is new.
-    pub(in crate::artifacts) fn entry(&self, name: &Digest, subject: &Subject) -> Arc<LazyLayer> {
+    pub(crate) fn entry(&self, name: &Digest, subject: &Subject) -> Arc<LazyLayer> {
         let new = || LazyLayer {
             name: name.clone(),
             dir: self.dir.join("layers").join(digest::file_name(name)),
@@ -137,27 +137,27 @@ impl LazyLayers {
         Arc::clone(lock(&self.by_name).entry(name.clone()).or_insert_with(|| Arc::new(new())))
     }
 
-    pub(in crate::artifacts) fn get(&self, name: &Digest) -> Option<Arc<LazyLayer>> {
+    pub(crate) fn get(&self, name: &Digest) -> Option<Arc<LazyLayer>> {
         lock(&self.by_name).get(name).cloned()
     }
 
-    pub(in crate::artifacts) fn all(&self) -> Vec<Arc<LazyLayer>> {
+    pub(crate) fn all(&self) -> Vec<Arc<LazyLayer>> {
         lock(&self.by_name).values().cloned().collect()
     }
 
     /// Returns the layers, lazy or unpacked since, that were recorded with this archive.
-    pub(in crate::artifacts) fn names_of(&self, archive: &Digest) -> BTreeSet<Digest> {
+    pub(crate) fn names_of(&self, archive: &Digest) -> BTreeSet<Digest> {
         lock(&self.by_archive).get(archive).cloned().unwrap_or_default()
     }
 
     /// Records the archive of the layer whose metadata is in `dir`.
-    pub(in crate::artifacts) fn record_archive(&self, name: &Digest, dir: &Path) {
+    pub(crate) fn record_archive(&self, name: &Digest, dir: &Path) {
         if let Some(archive) = Archive::read(dir).filter(|archive| archive.digest != *name) {
             lock(&self.by_archive).entry(archive.digest).or_default().insert(name.clone());
         }
     }
 
-    pub(in crate::artifacts) fn remove(&self, layer: &LazyLayer) {
+    pub(crate) fn remove(&self, layer: &LazyLayer) {
         let _ = fs::remove_dir_all(&layer.dir);
         lock(&self.by_name).remove(&layer.name);
     }
@@ -171,7 +171,7 @@ impl std::fmt::Debug for LazyLayers {
 
 impl LazyLayer {
     /// The directory of the manifest that is mounted.
-    pub(in crate::artifacts) fn root(&self) -> &str {
+    pub(crate) fn root(&self) -> &str {
         self.subject.root().split('/').next().unwrap_or_default()
     }
 
@@ -182,15 +182,15 @@ impl LazyLayer {
         dir
     }
 
-    pub(in crate::artifacts) fn device(&self) -> Option<Arc<Device>> {
+    pub(crate) fn device(&self) -> Option<Arc<Device>> {
         lock(&self.state).device.clone()
     }
 
-    pub(in crate::artifacts) fn is_stored(&self) -> bool {
+    pub(crate) fn is_stored(&self) -> bool {
         read_size(&self.dir).is_some()
     }
 
-    pub(in crate::artifacts) fn write_manifest(&self, manifest: &Manifest) -> io::Result<()> {
+    pub(crate) fn write_manifest(&self, manifest: &Manifest) -> io::Result<()> {
         let bytes = manifest.to_bytes();
         let manifest = BlobId::of(&bytes).to_string();
         let source = Source { format: FORMAT, subject: self.subject.clone(), manifest };
@@ -200,7 +200,7 @@ impl LazyLayer {
     }
 
     /// Reads the manifest. If it is corrupt, the layer is no longer stored.
-    pub(in crate::artifacts) fn read_manifest(&self) -> io::Result<Manifest> {
+    pub(crate) fn read_manifest(&self) -> io::Result<Manifest> {
         let bytes = fs::read(self.dir.join(MANIFEST))?;
         if read_source(&self.dir)
             .is_none_or(|source| source.manifest != BlobId::of(&bytes).to_string())
@@ -212,11 +212,7 @@ impl LazyLayer {
     }
 
     /// Reads a chunk from the unpacked copy in `root`, without verifying it.
-    pub(in crate::artifacts) fn read_unpacked(
-        &self,
-        root: &fs::File,
-        chunk: &Chunk,
-    ) -> Option<Vec<u8>> {
+    pub(crate) fn read_unpacked(&self, root: &fs::File, chunk: &Chunk) -> Option<Vec<u8>> {
         let known = lock(&self.state).places.clone();
         let places = known.or_else(|| {
             let mut places = Places::new();
@@ -238,7 +234,7 @@ impl LazyLayer {
     }
 
     /// Copies the layer's metadata from its mount, which completes it.
-    pub(in crate::artifacts) fn write_metadata(&self, size_bytes: u64) -> Result<(), Error> {
+    pub(crate) fn write_metadata(&self, size_bytes: u64) -> Result<(), Error> {
         if self.root() != LAYER_ROOT {
             return write_metadata(&self.dir, Unpacked { size_bytes, ..Unpacked::default() });
         }

@@ -8,12 +8,12 @@ use std::{
     path::Path,
 };
 
-use crate::artifacts::{Digest, Error, digest::Hashing, unpack::Unpacked};
+use crate::{Digest, Error, digest::Hashing, unpack::Unpacked};
 
 /// The magic bytes of a module, which no archive starts with.
 pub(super) const MAGIC: &[u8] = b"\0asm";
 /// The module's name in the root of the layer.
-pub(in crate::artifacts) const FILE: &str = "module.wasm";
+pub(crate) const FILE: &str = "module.wasm";
 
 /// Writes the module into `dir`. It must have the digest `layer`.
 pub(super) fn unpack(layer: &Digest, module: impl Read, dir: &Path) -> Result<Unpacked, Error> {

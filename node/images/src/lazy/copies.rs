@@ -11,14 +11,14 @@ use boss_chunks::Manifest;
 use boss_imagefs::{Device, Tree};
 
 use super::lock;
-use crate::artifacts::{
+use crate::{
     Digest, Error, Image, ImageGuard, Images, digest, guarded::DiskGuardReader, index::Record,
     layers::LazyLayer,
 };
 
 impl Images {
     /// Unpacks the lazy layers of a snapshot, so that this node's copy depends on no other machine.
-    pub(crate) async fn unpack_replica(&self, snapshot: &ImageGuard) -> Result<(), Error> {
+    pub async fn unpack_replica(&self, snapshot: &ImageGuard) -> Result<(), Error> {
         self.unpack_lazy_layers(&snapshot.lazy_layers).await?;
         let record = self.index().get(&snapshot.digest).cloned();
         if let Some(mut record) = record.filter(|record| record.lazy.is_some()) {
@@ -29,10 +29,7 @@ impl Images {
     }
 
     /// Unpacks those of these layers that are lazy. They must be mounted.
-    pub(in crate::artifacts) async fn unpack_lazy_layers(
-        &self,
-        names: &[Digest],
-    ) -> Result<(), Error> {
+    pub(crate) async fn unpack_lazy_layers(&self, names: &[Digest]) -> Result<(), Error> {
         for layer in self.lazy_layers(names) {
             let writing = Arc::clone(&layer.writing).lock_owned().await;
             if self.layers().is_unpacked(&layer.name) {
@@ -85,7 +82,7 @@ impl Images {
 
     /// Returns one EROFS image of all layers, which is valid while the image is held. Returns `None`
     /// if a layer is not lazy, and then fetches the others, because the caller will read them all.
-    pub(crate) async fn merged_disk(&self, image: &Digest) -> Result<Option<PathBuf>, Error> {
+    pub async fn merged_disk(&self, image: &Digest) -> Result<Option<PathBuf>, Error> {
         let Some(image) = self.hold(image) else { return Ok(None) };
         let layers = self.lazy_layers(&image.lazy_layers);
         let is_lazy = image.layers.iter().all(|dir| dir.starts_with(&self.layers().lazy.mounts));
@@ -114,7 +111,7 @@ impl Images {
 
     /// Replaces a symbolic link to a [`Self::merged_disk`] by a hard link to a complete copy, which
     /// all microVMs of the image share. Any other file is left as it is.
-    pub(crate) async fn copy_merged_disk(&self, link: &Path) -> Result<(), Error> {
+    pub async fn copy_merged_disk(&self, link: &Path) -> Result<(), Error> {
         let Ok(disk) = fs::read_link(link) else { return Ok(()) };
         let (store, link, staged) = (self.clone(), link.to_owned(), self.staging_path());
         let copy = move || {

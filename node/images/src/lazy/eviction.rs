@@ -3,13 +3,11 @@
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use boss_imagefs::{Retention, Session};
+use boss_node_host::disk::{Item, Owner, Part, Reservation, Scope};
 use boss_proto::disk::DataKind;
 
 use super::lock;
-use crate::{
-    artifacts::{Digest, Error, Images, layers::LazyLayer},
-    disk::{Item, Owner, Part, Reservation, Scope},
-};
+use crate::{Digest, Error, Images, layers::LazyLayer};
 
 /// About the disk space of one file's metadata.
 pub(super) const ENTRY_BYTES: usize = 512;
@@ -22,7 +20,7 @@ const PARTS: u64 = 8;
 
 impl Images {
     /// Starts the background tasks. Adopted sandboxes must hold their images.
-    pub(in crate::artifacts) fn start_lazy_tasks(&self) {
+    pub(crate) fn start_lazy_tasks(&self) {
         self.spawn("image-completion", self.clone().complete_pinned());
         let store = self.clone();
         self.spawn("image-sweep", async move {
@@ -49,7 +47,7 @@ impl Images {
     }
 
     /// Unmounts idle layers, and removes those that no image has. Blocks.
-    pub(in crate::artifacts) fn sweep_lazy_layers(&self) {
+    pub(crate) fn sweep_lazy_layers(&self) {
         let mut layers = self.layers().lazy.all();
         // Before it is adopted, a file server may have mounts that this agent does not know.
         let is_adopted =
@@ -101,13 +99,13 @@ impl Images {
     }
 
     /// The size of the cached content.
-    pub(in crate::artifacts) fn content_bytes(&self) -> u64 {
+    pub(crate) fn content_bytes(&self) -> u64 {
         self.lazy().cache.bytes()
     }
 
     /// Evicts content whose retention is below `keep`, down to `bytes_max`. Returns the number of
     /// bytes freed. Blocks.
-    pub(in crate::artifacts) fn evict_content(&self, bytes_max: u64, keep: Retention) -> u64 {
+    pub(crate) fn evict_content(&self, bytes_max: u64, keep: Retention) -> u64 {
         let pinned = self.pinned_layers();
         let mut devices = Vec::new();
         for (layer, device) in self.lazy().active() {
@@ -125,7 +123,7 @@ impl Images {
     }
 
     /// Evicts a part of the content that no sandbox uses. Returns whether there was any. Blocks.
-    pub(in crate::artifacts) fn evict_idle_content(&self) -> bool {
+    pub(crate) fn evict_idle_content(&self) -> bool {
         self.evict_content(self.content_bytes() / PARTS * (PARTS - 1), Retention::InUse) > 0
     }
 
@@ -174,7 +172,7 @@ impl Images {
     }
 
     /// Describes the cache to the ledger. It gives way in parts, and content in use goes last.
-    pub(in crate::artifacts) fn content_items(&self, scope: Scope) -> Vec<Item> {
+    pub(crate) fn content_items(&self, scope: Scope) -> Vec<Item> {
         let item = |part: Part| Item::new(Owner::default(), DataKind::PulledImages, [part]);
         let path = self.lazy().cache.dir().to_owned();
         let pinned = self.lazy_layers(&Vec::from_iter(self.pinned_layers()));

@@ -13,7 +13,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::watch;
 
 use super::lock;
-use crate::artifacts::{Error, Images, index::Record, indexed::Remote, layers::LazyLayer};
+use crate::{Error, Images, index::Record, indexed::Remote, layers::LazyLayer};
 
 /// A read may have to wait for the whole batch that has its chunk.
 const BATCH_BYTES: u64 = 2 << 20;

@@ -7,7 +7,7 @@ use boss_imagefs::{Connection, Miss, Session};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{fetch::Cause, lock};
-use crate::artifacts::{Error, ImageGuard, Images, layers::LazyLayer};
+use crate::{Error, ImageGuard, Images, layers::LazyLayer};
 
 /// A miss fetches the aligned part of this size of its file.
 const WINDOW_BYTES: u64 = 512 << 10;
@@ -23,19 +23,20 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// A read that no source could serve. It returns its error when this value is dropped, so its pod
 /// can be failed before the program exits.
-pub(crate) struct ReadFailure {
+pub struct ReadFailure {
     layers: Vec<Arc<LazyLayer>>,
     /// Whether it came from a loop device, which the redirects of a merged layer bypass.
     is_loop: bool,
     /// The cgroups of the reader, as in `/proc/PID/cgroup`. Empty if the reader is unknown.
-    pub(crate) cgroups: String,
-    pub(crate) cause: String,
+    pub cgroups: String,
+    /// Why the content could not be fetched.
+    pub cause: String,
     _handled: oneshot::Sender<()>,
 }
 
 impl ReadFailure {
     /// Whether the image has the content.
-    pub(crate) fn affects(&self, image: &ImageGuard) -> bool {
+    pub fn affects(&self, image: &ImageGuard) -> bool {
         self.layers.iter().any(|layer| {
             let is_stacked = image.layers.iter().any(|dir| dir.starts_with(&layer.mount_point));
             is_stacked || (!self.is_loop && image.lazy_layers.contains(&layer.name))
@@ -45,7 +46,7 @@ impl ReadFailure {
 
 /// Detects that a layer is read in the order of its paths, as by `tar` or a data loader.
 #[derive(Default)]
-pub(in crate::artifacts) struct Readahead {
+pub(crate) struct Readahead {
     last: Range<usize>,
     streak: u32,
 }
@@ -82,7 +83,7 @@ impl Drop for CloseOnDrop {
 
 impl Images {
     /// Returns the failed reads. Only the first caller receives them.
-    pub(crate) fn read_failures(&self) -> mpsc::UnboundedReceiver<ReadFailure> {
+    pub fn read_failures(&self) -> mpsc::UnboundedReceiver<ReadFailure> {
         let (sender, failures) = mpsc::unbounded_channel();
         if self.lazy().is_session_lost {
             let _ = sender.send(ReadFailure {

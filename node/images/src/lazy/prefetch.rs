@@ -14,7 +14,7 @@ use boss_imagefs::Device;
 use futures_util::future::join_all;
 
 use super::{fetch::Cause, lock};
-use crate::artifacts::{
+use crate::{
     Digest, Error, ImageGuard, Images, digest, index::Record, indexed::Remote, layers::LazyLayer,
 };
 
@@ -105,7 +105,7 @@ impl Images {
     }
 
     /// Fetches all content of the image in the background, and keeps it while the guard lives.
-    pub(crate) fn pin_content(&self, image: &mut ImageGuard) {
+    pub fn pin_content(&self, image: &mut ImageGuard) {
         image
             .pinned
             .get_or_insert_with(|| self.uses().acquire(image.lazy_layers.iter().map(pin_name)));
@@ -133,7 +133,7 @@ impl Images {
     }
 
     /// Fetches all content of an image, for a provider that reads all of it or cannot wait for it.
-    pub(crate) async fn complete_image(&self, image: &ImageGuard) -> Result<(), Error> {
+    pub async fn complete_image(&self, image: &ImageGuard) -> Result<(), Error> {
         for layer in self.lazy_layers(&image.lazy_layers) {
             self.complete_layer(&layer).await?;
         }
@@ -141,7 +141,7 @@ impl Images {
     }
 
     /// Starts to fetch a layer whose archive is about to be read, which is not in the order of paths.
-    pub(in crate::artifacts) fn start_completion(&self, name: &Digest) {
+    pub(crate) fn start_completion(&self, name: &Digest) {
         if let Some(layer) = self.layers().lazy.get(name) {
             let store = self.clone();
             self.spawn("image-completion", async move { drop(store.complete_layer(&layer).await) });
@@ -161,7 +161,7 @@ impl Images {
 
 impl ImageGuard {
     /// Undoes [`Images::pin_content`].
-    pub(crate) fn unpin_content(&mut self) {
+    pub fn unpin_content(&mut self) {
         self.pinned = None;
     }
 }

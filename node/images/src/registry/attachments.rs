@@ -4,11 +4,11 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 
 use super::{RegistryRequest, Repository, blob, manifest};
-use crate::artifacts::{Digest, Error};
+use crate::{Digest, Error};
 
 impl Repository {
     /// Fetches the manifest or index whose tag is derived from a digest, if it exists.
-    pub(in crate::artifacts) async fn tagged(
+    pub(crate) async fn tagged(
         &self,
         subject: &Digest,
         suffix: &str,
@@ -23,10 +23,7 @@ impl Repository {
 
     /// Fetches the index of the manifests that refer to a digest. A registry without the referrers
     /// API has it under a tag.
-    pub(in crate::artifacts) async fn referrers(
-        &self,
-        subject: &Digest,
-    ) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn referrers(&self, subject: &Digest) -> Result<Option<Bytes>, Error> {
         let request =
             RegistryRequest { path: format!("referrers/{subject}"), ..manifest(Method::GET, "") };
         let response = self.exchange(&request).await?.response;
@@ -37,7 +34,7 @@ impl Repository {
     }
 
     /// Fetches the blob of a signature.
-    pub(in crate::artifacts) async fn signature(&self, digest: &Digest) -> Result<Bytes, Error> {
+    pub(crate) async fn signature(&self, digest: &Digest) -> Result<Bytes, Error> {
         self.document(&blob(digest, 0), digest, "signature").await
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use crate::artifacts::{Digest, Error};
+use crate::{Digest, Error};
 
 /// An image has up to three documents of a few KiB each.
 const ENTRIES_MAX: usize = 1024;
@@ -66,7 +66,7 @@ mod tests {
     use std::future::ready;
 
     use super::*;
-    use crate::artifacts::digest;
+    use crate::digest;
 
     #[tokio::test]
     async fn documents_are_cached_per_repository_and_the_oldest_are_evicted() {

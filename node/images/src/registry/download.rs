@@ -11,23 +11,23 @@ use http_body_util::BodyExt;
 use tokio::sync::mpsc;
 
 use super::{Repository, blob};
-use crate::artifacts::{Error, documents::Descriptor, progress::Layer};
+use crate::{Error, documents::Descriptor, progress::Layer};
 
 /// A connection that is idle for this long is considered dead.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of buffered chunks, which lets the download continue while the disk works. Each has
 /// tens to hundreds of KiB.
-pub(in crate::artifacts) const CHUNKS_MAX: usize = 16;
+pub(crate) const CHUNKS_MAX: usize = 16;
 
 /// The reading end, for a thread that may block.
-pub(in crate::artifacts) struct ChunkReader {
+pub(crate) struct ChunkReader {
     chunks: mpsc::Receiver<Bytes>,
     current: Bytes,
     bytes_left: u64,
 }
 
 impl ChunkReader {
-    pub(in crate::artifacts) fn new(chunks: mpsc::Receiver<Bytes>, bytes: u64) -> Self {
+    pub(crate) fn new(chunks: mpsc::Receiver<Bytes>, bytes: u64) -> Self {
         Self { chunks, current: Bytes::new(), bytes_left: bytes }
     }
 }
@@ -58,7 +58,7 @@ enum StreamOutcome {
 
 impl Repository {
     /// Sends the whole blob to `reader`, unless the reader stops.
-    pub(in crate::artifacts) async fn download(
+    pub(crate) async fn download(
         &self,
         descriptor: &Descriptor,
         counts: &Layer,

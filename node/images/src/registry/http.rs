@@ -14,21 +14,21 @@ use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 
 use super::transport_error::TransportError;
-use crate::artifacts::Error;
+use crate::Error;
 
 /// The timeout until the response headers. A pull-through mirror first queries its upstream.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP client for registries. Clones share their connections.
 #[derive(Clone)]
-pub(in crate::artifacts) struct Http {
+pub(crate) struct Http {
     client: Client,
     has_system_cas: bool,
 }
 
 impl Http {
     /// Creates a client that trusts the CAs in the given file, in addition to the system's.
-    pub(in crate::artifacts) fn new(
+    pub(crate) fn new(
         ca_file: Option<&Path>,
         proxies: Arc<Matcher>,
         tasks: &Tasks,
@@ -44,7 +44,7 @@ impl Http {
     }
 
     /// Sends one request and waits for the response headers.
-    pub(in crate::artifacts) async fn send(
+    pub(crate) async fn send(
         &self,
         request: Request<Bytes>,
     ) -> Result<Response<Incoming>, TransportError> {

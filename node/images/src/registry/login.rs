@@ -11,7 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use super::{AGENT, Repository, challenge::Challenge, refusal};
-use crate::artifacts::{Error, Login};
+use crate::{Error, Login};
 
 const TOKEN_BYTES_MAX: usize = 256 * 1024;
 

@@ -6,7 +6,7 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 
 use super::{Reply, Repository};
-use crate::artifacts::Error;
+use crate::Error;
 
 const BODY_BYTES_MAX: usize = 64 * 1024;
 const REASON_CHARS_MAX: usize = 300;

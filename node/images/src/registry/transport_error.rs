@@ -5,7 +5,7 @@ use std::time::Duration;
 use boss_base::http_client::{self, ErrorKind};
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::artifacts) enum TransportError {
+pub(crate) enum TransportError {
     #[error("it did not respond within {} s", .0.as_secs())]
     TimedOut(Duration),
     #[error(

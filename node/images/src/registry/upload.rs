@@ -14,16 +14,16 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
 use super::{AGENT, RegistryRequest, Reply, Repository, blob, origin, refusal, resolve};
-use crate::artifacts::{Digest, Error, digest};
+use crate::{Digest, Error, digest};
 
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// An upload times out after one minute plus the time that it takes at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
 
 /// The data of an upload. It can be sent again after a challenge.
-pub(in crate::artifacts) struct Upload {
-    pub(in crate::artifacts) digest: Digest,
-    pub(in crate::artifacts) bytes: u64,
+pub(crate) struct Upload {
+    pub(crate) digest: Digest,
+    pub(crate) bytes: u64,
     source: Source,
 }
 
@@ -33,13 +33,13 @@ enum Source {
 }
 
 impl Upload {
-    pub(in crate::artifacts) fn from_text(text: String) -> Self {
+    pub(crate) fn from_text(text: String) -> Self {
         let digest = digest::compute(text.as_bytes());
         let bytes = text.len() as u64;
         Self { digest, bytes, source: Source::Memory(text.into()) }
     }
 
-    pub(in crate::artifacts) fn from_file(file: File, digest: Digest, bytes: u64) -> Self {
+    pub(crate) fn from_file(file: File, digest: Digest, bytes: u64) -> Self {
         Self { digest, bytes, source: Source::File(Arc::new(file)) }
     }
 
@@ -60,7 +60,7 @@ impl Upload {
 
 impl Repository {
     /// Uploads a blob unless the repository has it.
-    pub(in crate::artifacts) async fn put_blob(&self, upload: &Upload) -> Result<(), Error> {
+    pub(crate) async fn put_blob(&self, upload: &Upload) -> Result<(), Error> {
         let head = RegistryRequest { method: Method::HEAD, ..blob(&upload.digest, 0) };
         let mut retries = self.retries();
         // Any other status counts as absent: a repository that does not exist yet may deny reads.
@@ -92,7 +92,7 @@ impl Repository {
     }
 
     /// Uploads a manifest under the image's tag.
-    pub(in crate::artifacts) async fn put_manifest(
+    pub(crate) async fn put_manifest(
         &self,
         media_type: &str,
         upload: &Upload,

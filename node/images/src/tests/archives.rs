@@ -6,7 +6,7 @@ use super::{
     builder::{Layer, archive, blobs},
     get_local_image, layers, open,
 };
-use crate::artifacts::{platform::Platform, *};
+use crate::{platform::Platform, *};
 
 #[derive(Default)]
 struct Layout(Vec<(String, Vec<u8>)>);

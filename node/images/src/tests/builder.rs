@@ -5,7 +5,7 @@ use std::io::Write;
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
-use crate::artifacts::{Digest, digest, platform::Platform};
+use crate::{Digest, digest, platform::Platform};
 
 /// An archive that becomes a layer.
 pub(crate) struct Layer(Builder<Vec<u8>>);

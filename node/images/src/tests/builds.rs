@@ -7,7 +7,7 @@ use boss_proto::v1;
 use prost::Message;
 
 use super::*;
-use crate::artifacts::build::{Area, CopyFrom, Step, children, mount_points};
+use crate::build::{Area, CopyFrom, Step, children, mount_points};
 
 const NAMESPACE: &str = "team";
 

@@ -6,7 +6,7 @@ use super::{
     builder::{Layer, docker_archive},
     open,
 };
-use crate::artifacts::Image;
+use crate::Image;
 
 async fn import(layers: &[Layer]) -> (tempfile::TempDir, Image) {
     let dir = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use super::{
     pulling::{NO_LOGINS, Node, login},
     registry_server::{Behaviour, Login, RegistryServer},
 };
-use crate::artifacts::{platform::Platform, *};
+use crate::{platform::Platform, *};
 
 async fn serve(behaviour: Behaviour) -> (RegistryServer, Node, String) {
     let server = RegistryServer::start(behaviour).await;

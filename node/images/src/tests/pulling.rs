@@ -13,7 +13,7 @@ use super::{
     layers, open_with,
     registry_server::{Behaviour, Login, RegistryServer},
 };
-use crate::artifacts::*;
+use crate::*;
 
 pub(super) const NO_LOGINS: &str = "{\"auths\":{}}";
 

@@ -20,7 +20,7 @@ use http::{Method, StatusCode, header};
 use tokio::net::TcpListener;
 
 use super::builder::{Layer, blobs};
-use crate::artifacts::{Digest, Registries, Registry, digest};
+use crate::{Digest, Registries, Registry, digest};
 
 /// The credentials boss:secret.
 const LOGIN: &str = "Basic Ym9zczpzZWNyZXQ=";

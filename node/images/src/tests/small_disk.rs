@@ -12,7 +12,7 @@ use super::{
     registry_server::{Behaviour, RegistryServer},
     settings,
 };
-use crate::artifacts::*;
+use crate::*;
 
 const MEGABYTE: usize = 1024 * 1024;
 
@@ -137,7 +137,7 @@ async fn a_pull_removes_unused_images_only_if_it_then_fits() {
 #[tokio::test]
 async fn reserved_space_is_not_granted_twice() {
     let Some(disk) = SmallDisk::mount(20) else { return };
-    let ledger = crate::disk::Ledger::default();
+    let ledger = boss_node_host::disk::Ledger::default();
     let first = ledger.reserve(disk.path(), 12 << 20).await.unwrap();
     let refused = ledger.reserve(disk.path(), 12 << 20).await.unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);

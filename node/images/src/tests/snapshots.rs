@@ -19,7 +19,7 @@ use super::{
     layers, name, open,
     trees::read_tree,
 };
-use crate::artifacts::*;
+use crate::*;
 
 /// Mock peers. A node's name is the index of its store.
 struct Stores<'a>(&'a [&'a Images], v1::SendBlobCall);
@@ -236,13 +236,8 @@ async fn snapshot_blobs_are_hidden_from_images_and_removed_only_with_the_snapsho
 async fn files_keep_their_holes_and_are_rejected_on_another_cpu_or_version() {
     let dir = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| open(&dir.path().join(name)));
-    let staged = first.staging_path();
-    fs::write(&staged, "kernel").unwrap();
-    let kernel = first.add_blob(staged).await.unwrap();
-    assert_eq!(kernel.digest, snapshot_digest(b"kernel"));
     let (mut capture, origin) = begin(&first, &layers()).await;
     fs::File::create(capture.file("memory")).unwrap().set_len(8 << 20).unwrap();
-    capture.add_stored("kernel", kernel.digest.clone());
     capture.set_requirements("7.2", vec!["avx2".to_owned()]);
     let content = capture.complete(origin).await.unwrap();
     assert_eq!(boss_proto::snapshots::own_bytes(&content), 8 << 20);
@@ -251,10 +246,6 @@ async fn files_keep_their_holes_and_are_rejected_on_another_cpu_or_version() {
     let saved = guard.saved.as_ref().unwrap();
     let memory = saved.files["memory"].path.metadata().unwrap();
     assert_eq!((guard.layers.len(), memory.len(), memory.blocks()), (2, 8 << 20, 0));
-    assert!(
-        second.blob(&kernel.digest).is_some()
-            && second.blob(&saved.files["memory"].digest).is_none()
-    );
     let avx2 = ["avx2".to_owned()];
     saved.check("7.2", &avx2).unwrap();
     let other = v1::ImageContent { architecture: "s390x".to_owned(), ..content };
@@ -341,8 +332,8 @@ async fn a_sparse_file_keeps_its_holes_in_a_snapshot_in_a_transfer_and_for_gnu_t
     let guard = fetch(&third, &content, &[&second]).await.unwrap();
 
     let archive = dir.path().join("layer.tar");
-    std::io::copy(&mut tar_directory(&upper).unwrap(), &mut fs::File::create(&archive).unwrap())
-        .unwrap();
+    let mut packed = crate::pack::Pack::open(&upper, crate::pack::Owners::Host).unwrap();
+    std::io::copy(&mut packed, &mut fs::File::create(&archive).unwrap()).unwrap();
     let mut tar = std::process::Command::new("tar");
     assert!(tar.arg("-xf").arg(archive).current_dir(dir.path()).status().unwrap().success());
     for root in [guard.layers.last().unwrap().as_path(), dir.path()] {

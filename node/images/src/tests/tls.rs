@@ -9,7 +9,7 @@ use super::{
     pulling::{Node, TlsListener, listen},
     registry_server::{Behaviour, RegistryServer},
 };
-use crate::artifacts::{Error, Registries, Registry};
+use crate::{Error, Registries, Registry};
 
 /// Creates a certificate as `openssl req -x509` does: marked as a CA.
 fn self_signed(host: &str, last_year: i32) -> (rcgen::Certificate, KeyPair) {

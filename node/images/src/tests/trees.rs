@@ -22,7 +22,7 @@ use super::{
     builder::{Layer, oci_files},
     open,
 };
-use crate::artifacts::Image;
+use crate::Image;
 
 /// Packages with setuid programs, hard links and symbolic links of every kind.
 const PACKAGES: [&str; 9] = [
@@ -73,7 +73,10 @@ async fn debian_packages_unpack_as_with_umoci() {
     assert!(unpacked.status.success(), "{}", String::from_utf8_lossy(&unpacked.stderr));
 
     let images = open(&dir.path().join("images"));
-    let imported = images.import_dir(&layout, &[]).await.unwrap();
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_dir_all("", &layout).unwrap();
+    let archive = std::io::Cursor::new(archive.into_inner().unwrap());
+    let imported = images.import(archive, &[]).await.unwrap();
     let actual = read_merged_tree(imported[0].clone(), dir.path().join("merged"));
     let expected = read_tree(&bundle.join("rootfs"));
     let names = |tree: &BTreeMap<PathBuf, FileState>| tree.keys().cloned().collect::<BTreeSet<_>>();

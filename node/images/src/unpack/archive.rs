@@ -12,20 +12,20 @@ use super::{invalid, pax::Records, sparse::Holes, tree::Attributes};
 const BLOCK_BYTES: u64 = 512;
 
 /// The header fields of one entry.
-pub(in crate::artifacts) struct Entry {
-    pub(in crate::artifacts) kind: EntryType,
-    pub(in crate::artifacts) name: Vec<u8>,
-    pub(in crate::artifacts) link_name: Vec<u8>,
-    pub(in crate::artifacts) attributes: Attributes,
+pub(crate) struct Entry {
+    pub(crate) kind: EntryType,
+    pub(crate) name: Vec<u8>,
+    pub(crate) link_name: Vec<u8>,
+    pub(crate) attributes: Attributes,
     /// The device number; 0 for other entries.
-    pub(in crate::artifacts) device: u64,
+    pub(crate) device: u64,
     /// The number of bytes in the archive, excluding the holes of a sparse file.
-    pub(in crate::artifacts) size: u64,
-    pub(in crate::artifacts) holes: Holes,
+    pub(crate) size: u64,
+    pub(crate) holes: Holes,
 }
 
 /// A tar reader. Reading from it yields the data of the current entry.
-pub(in crate::artifacts) struct Archive<R> {
+pub(crate) struct Archive<R> {
     source: R,
     data_left: u64,
     padding: u64,
@@ -40,13 +40,13 @@ struct Extensions {
 }
 
 impl<R: Read> Archive<R> {
-    pub(in crate::artifacts) fn new(source: R) -> Self {
+    pub(crate) fn new(source: R) -> Self {
         Self { source, data_left: 0, padding: 0 }
     }
 
     /// Skips to the next entry. Extension headers are held in memory, so the caller must limit the
     /// source meanwhile.
-    pub(in crate::artifacts) fn next_entry(&mut self) -> io::Result<Option<Entry>> {
+    pub(crate) fn next_entry(&mut self) -> io::Result<Option<Entry>> {
         let mut extensions = Extensions::default();
         while let Some(header) = self.next_header()? {
             let size = parse_numeric_field(&header.as_old().size)?;
@@ -261,7 +261,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::artifacts::tests::builder::Layer;
+    use crate::tests::builder::Layer;
 
     #[test]
     fn number_fields_are_octal_empty_or_base_256() {

@@ -18,22 +18,19 @@ use super::{
 };
 
 /// One unpacked layer of an image.
-pub(in crate::artifacts) struct StackedLayer {
-    pub(in crate::artifacts) root: PathBuf,
+pub(crate) struct StackedLayer {
+    pub(crate) root: PathBuf,
     /// The layer's directories that have no archive entry.
-    pub(in crate::artifacts) implicit: BTreeSet<PathBuf>,
+    pub(crate) implicit: BTreeSet<PathBuf>,
 }
 
 /// The directories of the additional layer, parents first.
-pub(in crate::artifacts) struct InheritedDirectories(BTreeMap<PathBuf, Attributes>);
+pub(crate) struct InheritedDirectories(BTreeMap<PathBuf, Attributes>);
 
 impl InheritedDirectories {
     /// Computes the directories to add on top of these layers, given lowest first. Returns `None`
     /// if the attributes are already right, as they usually are.
-    pub(in crate::artifacts) fn find(
-        layers: &[StackedLayer],
-        ownership: Ownership,
-    ) -> Option<Self> {
+    pub(crate) fn find(layers: &[StackedLayer], ownership: Ownership) -> Option<Self> {
         let read = |layer: &StackedLayer, path: &Path| {
             // A non-root agent may be unable to open a directory, whose attributes are then left
             // unchanged.
@@ -66,11 +63,7 @@ impl InheritedDirectories {
     }
 
     /// Creates the layer in `root`, which exists and is empty.
-    pub(in crate::artifacts) fn write(
-        &self,
-        root: &Path,
-        ownership: Ownership,
-    ) -> io::Result<Unpacked> {
+    pub(crate) fn write(&self, root: &Path, ownership: Ownership) -> io::Result<Unpacked> {
         let mut tree = Tree::open(root, ownership)?;
         for (path, attributes) in &self.0 {
             tree.create(path, &Node::Directory, attributes)?;

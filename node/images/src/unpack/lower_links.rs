@@ -22,20 +22,19 @@ use super::{
     tree::{Attributes, Node, Tree},
 };
 
-pub(in crate::artifacts) const OPAQUE_XATTRS: [&str; 2] =
-    ["trusted.overlay.opaque", "user.overlay.opaque"];
+pub(crate) const OPAQUE_XATTRS: [&str; 2] = ["trusted.overlay.opaque", "user.overlay.opaque"];
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 
 /// A hard link whose target is not in its own layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::artifacts) struct LowerLink {
+pub(crate) struct LowerLink {
     pub(super) path: PathBuf,
     pub(super) target: PathBuf,
 }
 
 /// Creates the top layer's hard links in `dir`, which must exist and be empty. `layers` is ordered
 /// lowest first.
-pub(in crate::artifacts) fn resolve_links(
+pub(crate) fn resolve_links(
     layers: &[PathBuf],
     links: &[LowerLink],
     dir: &Path,
@@ -199,7 +198,7 @@ fn is_opaque(dir: &OwnedFd) -> bool {
     OPAQUE_XATTRS.iter().any(|name| fgetxattr(dir, *name, &mut [0_u8; 8][..]).is_ok())
 }
 
-pub(in crate::artifacts) fn xattrs(file: impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+pub(crate) fn xattrs(file: impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut names = vec![0; XATTR_BYTES_MAX];
     let length = match flistxattr(&file, &mut names[..]) {
         Err(Errno::NOTSUP) => 0,

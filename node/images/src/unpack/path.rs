@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Removes `.`, `..` and empty components. Rejects a name that escapes the root.
-pub(in crate::artifacts) fn clean(name: &[u8]) -> io::Result<PathBuf> {
+pub(crate) fn clean(name: &[u8]) -> io::Result<PathBuf> {
     let mut path = PathBuf::new();
     for part in name.split(|byte| *byte == b'/') {
         match part {

@@ -6,7 +6,7 @@ use super::invalid;
 
 /// The holes of a file, in ascending order; none for a file that is not sparse.
 #[derive(Default)]
-pub(in crate::artifacts) struct Holes(VecDeque<Range<u64>>);
+pub(crate) struct Holes(VecDeque<Range<u64>>);
 
 impl Holes {
     /// Computes the holes. `map` holds the offset and length of each data region of a file of
@@ -29,12 +29,12 @@ impl Holes {
         if size - holes.bytes() == stored { Ok(holes) } else { Err(malformed()) }
     }
 
-    pub(in crate::artifacts) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.0.iter().map(|hole| hole.end - hole.start).sum()
     }
 
     /// The data regions of a file of `size` bytes, in ascending order.
-    pub(in crate::artifacts) fn regions(&self, size: u64) -> impl Iterator<Item = Range<u64>> {
+    pub(crate) fn regions(&self, size: u64) -> impl Iterator<Item = Range<u64>> {
         let starts = [0].into_iter().chain(self.0.iter().map(|hole| hole.end));
         let ends = self.0.iter().map(|hole| hole.start).chain([size]);
         starts.zip(ends).map(|(start, end)| start..end).filter(|region| !region.is_empty())

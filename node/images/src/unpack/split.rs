@@ -27,7 +27,7 @@ const REGION: u8 = b'R';
 const LEVEL: i32 = 1;
 
 /// Writes the record while an archive is unpacked.
-pub(in crate::artifacts) struct Split {
+pub(crate) struct Split {
     record: RefCell<zstd::Encoder<'static, BufWriter<File>>>,
     is_in_file: Cell<bool>,
     is_exact: Cell<bool>,
@@ -41,7 +41,7 @@ struct Tee<'a, R> {
 }
 
 impl Split {
-    pub(in crate::artifacts) fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let record = zstd::Encoder::new(BufWriter::new(File::create(path)?), LEVEL)?;
         Ok(Self {
             record: RefCell::new(record),
@@ -52,13 +52,13 @@ impl Split {
     }
 
     /// Wraps the archive's reader. There must be no buffer on top of the result.
-    pub(in crate::artifacts) fn tee(&self, source: impl Read) -> impl Read {
+    pub(crate) fn tee(&self, source: impl Read) -> impl Read {
         Tee { source, split: self }
     }
 
     /// Finishes the record, and returns the length of the archive; `None` if it cannot be
     /// reassembled.
-    pub(in crate::artifacts) fn finish(self) -> io::Result<Option<u64>> {
+    pub(crate) fn finish(self) -> io::Result<Option<u64>> {
         self.record.into_inner().finish()?.flush()?;
         Ok(self.is_exact.get().then_some(self.bytes.get()))
     }
@@ -119,14 +119,14 @@ impl<R: Read> Read for Tee<'_, R> {
 
 /// Reassembles an archive from its record and the layer's files. A modified file shows up as a
 /// different digest.
-pub(in crate::artifacts) struct ArchiveAssembler {
+pub(crate) struct ArchiveAssembler {
     record: Take<zstd::Decoder<'static, BufReader<File>>>,
     root: File,
     file: Option<Take<File>>,
 }
 
 impl ArchiveAssembler {
-    pub(in crate::artifacts) fn open(record: &Path, root: &Path) -> io::Result<Self> {
+    pub(crate) fn open(record: &Path, root: &Path) -> io::Result<Self> {
         let record = zstd::Decoder::new(File::open(record)?)?.take(0);
         Ok(Self { record, root: File::open(root)?, file: None })
     }

@@ -9,7 +9,7 @@ use std::{
 use tar::EntryType;
 
 use super::*;
-use crate::artifacts::{decompress::Bounded, tests::builder::Layer};
+use crate::{decompress::Bounded, tests::builder::Layer};
 
 fn ownership() -> Ownership {
     if rustix::process::geteuid().is_root() { Ownership::Preserved } else { Ownership::Recorded }

@@ -14,7 +14,7 @@ use std::{
     rc::Rc,
 };
 
-pub(in crate::artifacts) use boss_guest::pack::Attributes;
+pub(crate) use boss_guest::pack::Attributes;
 use boss_guest::root_dir::open_in_root;
 use rustix::{
     fs::{
@@ -32,7 +32,7 @@ const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OF
 const DEFAULT_MODE: u32 = 0o755;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// The extended attribute in which fuse-overlayfs and podman look for owners that could not be set.
-pub(in crate::artifacts) const OVERRIDE_STAT_XATTR: &str = "user.containers.override_stat";
+pub(crate) const OVERRIDE_STAT_XATTR: &str = "user.containers.override_stat";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// A file system entry without contents.
@@ -427,7 +427,7 @@ pub(super) fn copy(
 
 /// Removes a directory recursively, including entries whose modes would protect them from their
 /// owner.
-pub(in super::super) fn remove_tree(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let name = path.file_name().ok_or_else(|| invalid("the path has no file name"))?;
     match openat(CWD, parent_of(path), DIRECTORY_FLAGS, Mode::empty()) {
         Err(Errno::NOENT) => Ok(()),

@@ -1,12 +1,12 @@
 //! Renders the nftables table that drops unencrypted pod traffic. Without it, packets for a node
 //! that has no tunnel would follow the default route. Pure: no I/O.
 
-use crate::network::{
+use crate::{
     Peers, Range,
     rules::{chain, removal_script},
 };
 
-pub(in crate::network) fn table_name(name: &str) -> String {
+pub(crate) fn table_name(name: &str) -> String {
     format!("{name}_encryption")
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
-use crate::network::{
+use crate::{
     Options, Range,
     host::{MTUS, has_v6, index_of, namespace_socket},
     netlink::{self, Netlink},
@@ -17,7 +17,7 @@ const OVERHEAD_BYTES: u32 = 60;
 
 /// The configuration of the link. It exists only with a key and a peer.
 #[derive(Default, PartialEq, Eq)]
-pub(in crate::network) struct Tunnel {
+pub(crate) struct Tunnel {
     pub(super) private_key: Option<Key>,
     pub(super) peers: BTreeMap<Key, Peer>,
 }

@@ -13,7 +13,7 @@ use boss_proto::{
 };
 
 use super::{RULES_TIMEOUT, Source};
-use crate::network::{
+use crate::{
     Networks,
     aliases::{Aliases, Member},
     manager::{NetworkManager, State},
@@ -41,12 +41,12 @@ impl Networks {
     }
 
     /// Resolves when the pod accepts packets from a new member of its network groups.
-    pub(crate) async fn accept_member(&self, uid: &Uid, address: u32) -> io::Result<()> {
+    pub async fn accept_member(&self, uid: &Uid, address: u32) -> io::Result<()> {
         self.enforce_when(|state| state.network_policies.knows_member(uid.as_str(), address)).await
     }
 
     /// Resolves when the pod can resolve and reach these members on other nodes.
-    pub(crate) async fn reach_members(&self, uid: &Uid, addresses: &[u32]) -> io::Result<()> {
+    pub async fn reach_members(&self, uid: &Uid, addresses: &[u32]) -> io::Result<()> {
         let policy = self.0.lock().assignments.get(uid).map(|pod| pod.request.policy.clone());
         let Some(policy) = policy.filter(|_| !addresses.is_empty()) else { return Ok(()) };
         // Other egress lists allow the pods of the namespace by the addresses that nodes report.
@@ -62,7 +62,7 @@ impl Networks {
     }
 
     /// Whether the cluster has other nodes with pod networks.
-    pub(crate) fn has_peers(&self) -> bool {
+    pub fn has_peers(&self) -> bool {
         self.0.lock().others.prefixes().next().is_some()
     }
 

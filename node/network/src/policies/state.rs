@@ -16,7 +16,7 @@ const QUARANTINE_SECONDS: u64 = 60;
 const DNS_PORT: u32 = 53;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(in crate::network) struct PolicyState {
+pub(crate) struct PolicyState {
     /// The rules of this node's pods, by uid.
     pods: BTreeMap<String, PodNetworkRules>,
     /// Isolated pods that are deleted and still have a network, as after a forced deletion.
@@ -170,7 +170,7 @@ impl PolicyState {
 
     /// Whether the pod's DNS queries are forwarded. A query carries data out, so a pod that may
     /// connect only to pods needs a rule for the DNS port.
-    pub(in crate::network) fn forwards_dns(&self, uid: &str) -> bool {
+    pub(crate) fn forwards_dns(&self, uid: &str) -> bool {
         let Some(egress) = self.rules_of(uid).and_then(|pod| pod.egress.as_ref()) else {
             return true;
         };
@@ -182,16 +182,16 @@ impl PolicyState {
     }
 
     /// Whether the servers list the address as a pod's.
-    pub(in crate::network) fn is_assigned(&self, address: Ipv4Addr) -> bool {
+    pub(crate) fn is_assigned(&self, address: Ipv4Addr) -> bool {
         self.pods.values().any(|pod| pod.address == address.to_bits())
     }
 
     /// Whether other nodes may still consider the address a pod's.
-    pub(in crate::network) fn is_quarantined(&self, address: Ipv4Addr) -> bool {
+    pub(crate) fn is_quarantined(&self, address: Ipv4Addr) -> bool {
         self.retired.contains_key(&address.to_bits()) || self.is_assigned(address)
     }
 
-    pub(in crate::network) fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
+    pub(crate) fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
         self.pods.get(uid).or_else(|| self.orphans.get(uid))
     }
 }

@@ -11,12 +11,12 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use boss_node_host::pod_network::Addresses;
 use boss_proto::v1::{AddressGroup, AllowList, AllowRule, IpBlock};
 use ipnet::IpNet;
 
 use super::table_name;
-use crate::network::{
-    addresses::Addresses,
+use crate::{
     aliases::StaticAddresses,
     rules::{chain, removal_script},
 };

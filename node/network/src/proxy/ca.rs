@@ -12,7 +12,7 @@ use rustls::{ServerConfig, server::NoServerSessionStorage};
 use rustls_pki_types::PrivateKeyDer;
 
 /// Returns a short hash in hexadecimal.
-pub(crate) fn fingerprint(bytes: &[u8]) -> String {
+pub fn fingerprint(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     digest.as_ref()[..12].iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -34,7 +34,7 @@ fn ca_params(key: &KeyPair) -> CertificateParams {
 }
 
 /// Returns the CA certificate for a sandbox as PEM, constrained to these domains.
-pub(crate) fn certificate(key: &str, domains: &BTreeSet<String>) -> Result<String, rcgen::Error> {
+pub fn certificate(key: &str, domains: &BTreeSet<String>) -> Result<String, rcgen::Error> {
     let key = KeyPair::from_pem(key)?;
     let mut params = ca_params(&key);
     let all_addresses = [CidrSubnet::V4([0; 4], [0; 4]), CidrSubnet::V6([0; 16], [0; 16])];

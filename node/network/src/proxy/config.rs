@@ -22,34 +22,42 @@ pub(super) fn path(dir: &Path, pod: Ipv4Addr) -> PathBuf {
 
 /// What the proxy does for one pod.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Config {
-    pub(crate) uid: String,
+pub struct Config {
+    /// The pod's UID.
+    pub uid: String,
+    /// The pod's namespace.
     #[serde(default)]
-    pub(crate) namespace: String,
+    pub namespace: String,
     /// The private key of the CA, as PEM.
-    pub(crate) ca_key: String,
-    pub(crate) rules: Vec<Rule>,
+    pub ca_key: String,
+    /// The requests that get credentials.
+    pub rules: Vec<Rule>,
     /// The pod's `hostAliases`.
-    pub(crate) aliases: Vec<(String, IpAddr)>,
+    pub aliases: Vec<(String, IpAddr)>,
     /// The host names and wildcards in the pod's deny list.
     #[serde(default)]
-    pub(crate) denied_hosts: Vec<String>,
-    pub(crate) upstream: Option<Upstream>,
+    pub denied_hosts: Vec<String>,
+    /// The proxy through which the pod's connections go, if any.
+    pub upstream: Option<Upstream>,
 }
 
 /// A credential with its values.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Rule {
-    pub(crate) hosts: Vec<(String, u16)>,
-    pub(crate) methods: Vec<String>,
-    pub(crate) paths: Vec<String>,
+pub struct Rule {
+    /// The host patterns, each with its port.
+    pub hosts: Vec<(String, u16)>,
+    /// The HTTP methods that match.
+    pub methods: Vec<String>,
+    /// The paths that match.
+    pub paths: Vec<String>,
     /// The placeholder and its value.
-    pub(crate) placeholder: Option<(String, String)>,
-    pub(crate) headers: Vec<(String, String)>,
+    pub placeholder: Option<(String, String)>,
+    /// The names and values of the headers to set.
+    pub headers: Vec<(String, String)>,
     /// The secret parts of `headers`.
-    pub(crate) header_secrets: Vec<String>,
+    pub header_secrets: Vec<String>,
     /// Why a value is missing. Requests that need the rule then fail.
-    pub(crate) problem: Option<String>,
+    pub problem: Option<String>,
 }
 
 impl Rule {
@@ -60,23 +68,25 @@ impl Rule {
 
 /// An upstream proxy.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Upstream {
-    pub(crate) url: String,
+pub struct Upstream {
+    /// The proxy's URL.
+    pub url: String,
     /// The user name and password.
-    pub(crate) login: Option<(String, String)>,
+    pub login: Option<(String, String)>,
     /// Why the login is missing. Connections then fail.
-    pub(crate) problem: Option<String>,
-    pub(crate) restrictions: Restrictions,
+    pub problem: Option<String>,
+    /// The destinations that the pod may reach through it.
+    pub restrictions: Restrictions,
 }
 
 /// Where an upstream proxy may be. The node connects to it, so the pod's firewall rules do not apply.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Restrictions {
+pub struct Restrictions {
     /// The CIDRs of pods and Services.
     pub(super) cluster: Vec<Prefix>,
     pub(super) servers: Vec<SocketAddr>,
     /// The pod's egress and deny lists.
-    pub(crate) policy: crate::network::Policy,
+    pub policy: crate::Policy,
     /// The pod's egress rules, if a NetworkPolicy isolates it.
     pub(super) network_policy: Option<AllowList>,
 }

@@ -23,7 +23,7 @@ use super::{
     forward,
     process::{PORT, Proxy},
 };
-use crate::network::is_local_address;
+use crate::is_local_address;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const HELLO_BYTES_MAX: usize = 64 << 10;

@@ -21,7 +21,7 @@ use super::{
     rules::PODS_V6,
     tunnel,
 };
-use crate::network::{
+use crate::{
     Policy, egress_log, is_local_address,
     rules::{METADATA_V4, METADATA_V6},
     verdict::{PRIVATE, covers},

@@ -17,6 +17,7 @@ use boss_base::{
     tasks::{OnExit, Tasks},
     tls::Trust,
 };
+use boss_node_host::pod_network::Addresses;
 use rustix::process::{DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setsid};
 use rustls::{ClientConfig, client::Resumption};
 use socket2::{Domain, Socket, Type};
@@ -27,7 +28,7 @@ use super::{
     connection,
     slots::Slots,
 };
-use crate::network::{Addresses, is_local_address};
+use crate::is_local_address;
 
 /// The subcommand that runs this process.
 pub const COMMAND: &str = "proxy";
@@ -94,7 +95,7 @@ fn bind(address: IpAddr) -> io::Result<Socket> {
 /// Runs the proxy on the sockets passed as standard input and output. The argument is the network
 /// state directory.
 #[must_use]
-pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+pub fn run(args: &mut dyn Iterator<Item = OsString>) -> ExitCode {
     let Some(dir) = args.next() else { return ExitCode::FAILURE };
     // Leave the agent's session, so that Ctrl-C does not reach this process.
     let _ = setsid();

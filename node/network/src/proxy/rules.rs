@@ -6,7 +6,7 @@ use boss_proto::{credentials, prefix::SERVICES, v1};
 use serde::{Deserialize, Serialize};
 
 use super::process::PORT;
-use crate::network::{
+use crate::{
     Peers, Policy, Range,
     rules::{REVOKED_MARK, chain},
 };
@@ -22,7 +22,7 @@ pub(super) const PODS_V6: &str = "fd0b:55e::/96";
 
 /// Which of a pod's TCP connections out of the cluster go through the proxy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Intercept {
+pub(crate) enum Intercept {
     /// None of them.
     #[default]
     None,
@@ -35,7 +35,7 @@ pub enum Intercept {
 impl Intercept {
     /// Returns what a pod with these network settings needs.
     #[must_use]
-    pub fn of(network: &v1::Network) -> Self {
+    pub(crate) fn of(network: &v1::Network) -> Self {
         if network.proxy.is_some() {
             return Self::All;
         }
@@ -59,7 +59,7 @@ impl Intercept {
 }
 
 /// Writes the chains, unless no policy needs them: a kernel without TPROXY can still run other pods.
-pub(in crate::network) fn write_chain(
+pub(crate) fn write_chain(
     text: &mut String,
     name: &str,
     range: Range,

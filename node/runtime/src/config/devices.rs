@@ -12,12 +12,13 @@ const GPU_KINDS: [&str; 2] = ["nvidia.com/gpu", "amd.com/gpu"];
 #[derive(Debug, Clone, Default)]
 pub struct Devices {
     /// Directories of CDI files. A later one overrides a device of an earlier one.
-    pub cdi_dirs: Vec<PathBuf>,
+    pub(crate) cdi_dirs: Vec<PathBuf>,
     /// The CDI kinds whose devices are the resource `gpu`.
-    pub gpu_kinds: Vec<String>,
+    pub(crate) gpu_kinds: Vec<String>,
 }
 
-pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems) -> Devices {
+/// Reads the section `[devices]`.
+pub fn read_devices(root: &mut Section, base_dir: &Path, problems: &mut Problems) -> Devices {
     let mut section = root.section("devices", problems);
     let cdi_dirs = if section.has("cdi_dirs") {
         section.texts("cdi_dirs", problems).iter().map(|dir| base_dir.join(dir)).collect()

@@ -31,7 +31,7 @@ pub struct OciRuntime {
     /// Flags that come before each of its commands.
     pub args: Vec<String>,
     /// Whether the runtime is gVisor's `runsc`.
-    pub is_gvisor: bool,
+    pub(crate) is_gvisor: bool,
 }
 
 impl OciRuntime {
@@ -48,7 +48,7 @@ impl OciRuntime {
 
     /// The isolation level of the runtime's sandboxes.
     #[must_use]
-    pub fn isolation(&self) -> Isolation {
+    pub(crate) fn isolation(&self) -> Isolation {
         if self.is_gvisor { Isolation::RuntimeSandboxed } else { Isolation::Namespaced }
     }
 }

@@ -35,7 +35,7 @@ pub struct Providers {
 impl Providers {
     /// Every provider of this build, with default settings: for the manual and the conformance suite.
     #[must_use]
-    pub fn all() -> Self {
+    pub(crate) fn all() -> Self {
         Self {
             remote: Some(super::Remote::default()),
             detect: true,
@@ -52,7 +52,7 @@ impl Providers {
 
 /// Reads the optional providers. `section` is `[providers]` without `process`. The flag `detect`
 /// overrides the file.
-pub(super) fn read(
+pub fn read_providers(
     mut section: Section,
     detect: Option<bool>,
     base_dir: &Path,

@@ -20,7 +20,7 @@ enum LastLoad {
 static LAST_LOAD: Mutex<LastLoad> = Mutex::const_new(LastLoad::Never);
 
 /// Returns whether the container gets the profile, which is then loaded.
-pub(in crate::runtime) async fn prepare(spec: &Spec) -> bool {
+pub(crate) async fn prepare(spec: &Spec) -> bool {
     let Workload::Container(container) = &spec.workload else { return false };
     // A nested runtime must be able to give its own containers their profiles.
     if container.security.privileged || container.without_apparmor {

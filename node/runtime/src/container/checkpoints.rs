@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_node_images::{Capture, SavedState};
 use boss_proto::intent::Reason;
 use boss_sandbox::{
     SandboxId, Spec,
@@ -16,10 +17,7 @@ use boss_sandbox::{
 };
 
 use super::criu::Criu;
-use crate::{
-    artifacts::{Capture, SavedState},
-    runtime::{Error, Resources, monitored::is_imported},
-};
+use crate::{Error, Resources, monitored::is_imported};
 
 /// The file of a snapshot with the small files of its checkpoint.
 const ARCHIVE: &str = "checkpoint.tar";
@@ -41,7 +39,8 @@ pub(super) fn request(
     freezer: Freezer,
     purpose: Purpose,
 ) -> SaveRequest {
-    let free_bytes_min = checkpoint.dir().parent().map_or(0, crate::pressure::disk_threshold);
+    let free_bytes_min =
+        checkpoint.dir().parent().map_or(0, boss_node_host::pressure::disk_threshold);
     SaveRequest { criu, checkpoint, freezer, purpose, free_bytes_min, pod: None }
 }
 

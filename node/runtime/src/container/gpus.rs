@@ -5,10 +5,7 @@ use std::path::Path;
 use boss_proto::intent::Reason;
 use boss_sandbox::{Spec, Workload, container::RootFs, variables::escape};
 
-use crate::{
-    devices::Devices,
-    runtime::{Error, WaitReason},
-};
+use crate::{Error, WaitReason, devices::Devices};
 
 const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 

@@ -8,7 +8,7 @@ use boss_sandbox::{
     container::{Mount, RootFs},
 };
 
-use crate::runtime::Error;
+use crate::Error;
 
 /// Fails if a path is not a device node on this host.
 pub(super) fn add(spec: &Spec, root: &mut RootFs) -> Result<(), Error> {

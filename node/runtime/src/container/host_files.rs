@@ -7,7 +7,7 @@ use boss_sandbox::{
     files::TERMINATION_MESSAGE,
 };
 
-use crate::runtime::EtcFile;
+use crate::EtcFile;
 
 /// Writes the files, and returns their mounts.
 pub(super) fn write(

@@ -17,7 +17,7 @@ use super::{
     checkpoints::{self, save_failed},
     shared_objects,
 };
-use crate::runtime::{Error, FrozenContainer};
+use crate::{Error, FrozenContainer};
 
 /// Writes the pod's checkpoint, after which the monitors kill their containers. After a failure,
 /// all containers are still frozen.

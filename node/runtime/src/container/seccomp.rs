@@ -11,7 +11,7 @@ use boss_sandbox::{
     container::{LocalhostProfile, SeccompFilter},
 };
 
-use crate::runtime::{Error, WaitReason};
+use crate::{Error, WaitReason};
 
 /// The directory of the profiles, in the node's state directory.
 pub(super) const DIR: &str = "seccomp";

@@ -14,7 +14,7 @@ use rustix::{
     process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open},
 };
 
-use crate::runtime::FrozenContainer;
+use crate::FrozenContainer;
 
 /// The permission bit of a link in `/proc/PID/fd` whose file is open for writing.
 const OPEN_FOR_WRITING: u32 = 0o200;

@@ -7,12 +7,10 @@ use std::{
     path::Path,
 };
 
+use boss_node_images::{Image, ImageConfig, snapshot_digest};
 use boss_sandbox::{SandboxId, Spec, Workload, container::Container};
 
-use crate::{
-    artifacts::{Image, ImageConfig, snapshot_digest},
-    runtime::{EtcFile, Resources},
-};
+use crate::{EtcFile, Resources};
 
 const PROGRAM: &str = "end";
 /// The load address of the file.

@@ -9,7 +9,7 @@ use std::{
 use boss_proto::intent::Reason;
 use boss_sandbox::{SandboxId, container::ID_RANGE_SIZE};
 
-use crate::runtime::Error;
+use crate::Error;
 
 /// The pool lies in the range that systemd reserves for containers, above the part that it
 /// allocates first.

@@ -40,19 +40,19 @@ pub(super) struct Inventory {
 
 /// The changes that devices make to a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Edits {
+pub(crate) struct Edits {
     /// Device nodes.
-    pub nodes: Vec<Mount>,
+    pub(crate) nodes: Vec<Mount>,
     /// The driver's files.
-    pub mounts: Vec<Mount>,
+    pub(crate) mounts: Vec<Mount>,
     /// Symbolic links to the driver's files.
-    pub links: Vec<Link>,
+    pub(crate) links: Vec<Link>,
     /// Environment variables, as names and values.
-    pub env: Vec<(String, String)>,
+    pub(crate) env: Vec<(String, String)>,
     /// The directories to add to `LD_LIBRARY_PATH`.
-    pub library_dirs: Vec<String>,
+    pub(crate) library_dirs: Vec<String>,
     /// Supplementary groups.
-    pub groups: Vec<u32>,
+    pub(crate) groups: Vec<u32>,
 }
 
 impl Edits {

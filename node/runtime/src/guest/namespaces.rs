@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 
-pub(crate) use self::dial::listen_in;
+pub use self::dial::listen_in;
 use self::monitor::Monitor;
 use super::{
     Connection, Control, DialError, Error, Guest, Io, Listener, Open, Outcome, Place, Query,

@@ -13,7 +13,7 @@ use super::{
 
 /// A guest that rejects every request.
 #[derive(Debug, Clone, Copy)]
-pub struct NoGuest;
+pub(crate) struct NoGuest;
 
 impl Guest for NoGuest {
     fn open<'a>(&'a self, _request: Open, _io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {

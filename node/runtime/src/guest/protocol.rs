@@ -32,7 +32,7 @@ const SIGKILL: i32 = 9;
 
 /// The guest behind a shim's socket.
 #[derive(Debug, Clone)]
-pub struct ProtocolGuest {
+pub(crate) struct ProtocolGuest {
     dir: PathBuf,
     /// Used only for requests to the monitor. Its other methods would enter the shim's
     /// namespaces, which are the host's.
@@ -42,7 +42,7 @@ pub struct ProtocolGuest {
 impl ProtocolGuest {
     /// Creates the guest of the sandbox in `dir`. `helper` is the `boss-node` binary.
     #[must_use]
-    pub fn new(dir: PathBuf, helper: PathBuf) -> Self {
+    pub(crate) fn new(dir: PathBuf, helper: PathBuf) -> Self {
         Self { monitor: NamespaceGuest::new(dir.clone(), helper), dir }
     }
 

@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt, path::Path};
 
+use boss_node_host::disk::is_tmpfs;
 use boss_sandbox::cgroup::{self, Cgroup, UnbackedMemory};
 use rustix::fs::statvfs;
-
-use crate::disk::is_tmpfs;
 
 /// `disk` is a directory on the disk that holds the sandbox's files.
 pub(super) fn estimate(groups: &[Cgroup], disk: &Path) -> u64 {

@@ -14,7 +14,7 @@ use boss_sandbox::{
 };
 
 use super::Monitored;
-use crate::runtime::SandboxStore;
+use crate::SandboxStore;
 
 /// Tracks the logs of exited sandboxes. Clones share the limit, so all providers of a node have one
 /// budget.

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use boss_node_host::{disk::Reservation, fsync};
 use boss_proto::intent::Reason;
 use boss_sandbox::{
     SandboxId, Spec,
@@ -18,11 +19,7 @@ use boss_sandbox::{
 use serde::{Deserialize, Serialize};
 
 use super::{Monitored, create_failed, owner, retained_files, status_unknown};
-use crate::{
-    disk::Reservation,
-    fsync,
-    runtime::{Error, Runtime, Suspension, inodes},
-};
+use crate::{Error, Runtime, Suspension, inodes};
 
 /// The directories of an exported sandbox besides its commands and its checkpoint.
 const LAYER: &str = "layer";
@@ -96,7 +93,7 @@ impl Monitored {
 
     /// Reserves the space for the checkpoints of containers. CRIU cannot be stopped halfway.
     pub(super) async fn reserve_checkpoint(&self, ids: &[SandboxId]) -> Result<Reservation, Error> {
-        let bytes = crate::runtime::checkpoint_size(self, ids).await;
+        let bytes = crate::checkpoint_size(self, ids).await;
         self.settings.ledger.reserve(&self.settings.root, bytes).await.map_err(|error| {
             let message = format!("the checkpoint needs {} MiB, but {error}", (bytes >> 20) + 1);
             Error::sandbox(Reason::CheckpointFailed, message)
@@ -212,12 +209,12 @@ impl Monitored {
 }
 
 /// Returns the name of an exported directory of a container other than the default one.
-pub(crate) fn container_root(container: &str, name: &str) -> String {
+pub fn container_root(container: &str, name: &str) -> String {
     format!("{container}.{name}")
 }
 
 /// Whether the sandbox in `dir` only holds the files of a container from another node.
-pub(crate) fn is_imported(dir: &Path) -> bool {
+pub fn is_imported(dir: &Path) -> bool {
     dir.join(IMPORTED).exists()
 }
 
@@ -232,7 +229,7 @@ async fn write_back_continuously(checkpoint: Checkpoint) -> Infallible {
 }
 
 /// Renames a directory durably, unless it does not exist.
-pub(crate) fn move_if_present(from: &Path, to: &Path) -> io::Result<()> {
+pub fn move_if_present(from: &Path, to: &Path) -> io::Result<()> {
     let Some(parent) = to.parent().filter(|_| from.exists()) else { return Ok(()) };
     fs::create_dir_all(parent)?;
     fs::rename(from, to)?;

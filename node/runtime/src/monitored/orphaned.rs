@@ -9,7 +9,7 @@ use boss_sandbox::{
 };
 
 use super::{Monitored, read_if_intact, status_unknown, sweep};
-use crate::runtime::Error;
+use crate::Error;
 
 impl Monitored {
     /// Kills the remaining processes of a sandbox whose monitor died without an exit file, and

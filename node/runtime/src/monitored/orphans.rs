@@ -13,7 +13,7 @@ use boss_sandbox::{SandboxId, files, proc_stat};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::{status_unknown, sweep};
-use crate::runtime::Error;
+use crate::Error;
 
 /// Kills the orphaned sandboxes below `root`. Must be called once, before any sandbox is adopted or
 /// started.

@@ -11,7 +11,7 @@ use boss_sandbox::{
 };
 use serde::Deserialize;
 
-use crate::runtime::{container, process};
+use crate::{container, process};
 
 /// A symlink to the provider's name, used when the plan is unreadable: the plan is written last,
 /// and a power failure may leave it empty.
@@ -52,7 +52,7 @@ pub fn trial_id(provider: &str) -> SandboxId {
 }
 
 /// The pods that have a directory below `root`, with or without a sandbox.
-pub(crate) fn pods(root: &Path) -> io::Result<Vec<Uid>> {
+pub fn pods(root: &Path) -> io::Result<Vec<Uid>> {
     let is_pod = |name: &String| !name.starts_with(TRIAL_PREFIX) && root.join(name).is_dir();
     Ok(entries(root)?.into_iter().filter(is_pod).map(Uid::from).collect())
 }

@@ -14,7 +14,7 @@ use boss_sandbox::{
 use futures_util::{Stream, StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{Monitored, create_failed, status_unknown};
-use crate::runtime::{Error, FrozenContainer, Runtime, inodes};
+use crate::{Error, FrozenContainer, Runtime, inodes};
 
 const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -6,7 +6,7 @@ use boss_proto::{intent::Reason, resize::Size};
 use boss_sandbox::{SandboxId, cgroup, files};
 
 use super::Monitored;
-use crate::runtime::Error;
+use crate::Error;
 
 impl Monitored {
     pub(super) async fn resize_sandbox(&self, id: &SandboxId, size: Size) -> Result<(), Error> {

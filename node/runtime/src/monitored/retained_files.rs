@@ -7,13 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_node_host::fsync;
 use boss_sandbox::{
     SandboxId, Spec, Workload,
     checkpoint::Checkpoint,
     files::{self, Plan},
 };
 
-use crate::{fsync, runtime::Provider};
+use crate::Provider;
 
 const MARKER_FILE: &str = "kept";
 

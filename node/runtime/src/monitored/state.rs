@@ -10,7 +10,7 @@ use boss_sandbox::{
 };
 
 use super::{Monitored, read_if_intact, status_unknown};
-use crate::runtime::{Error, Status};
+use crate::{Error, Status};
 
 /// The timeout for a monitor's response. Monitors respond from memory, so a longer delay means that
 /// the monitor is hung.

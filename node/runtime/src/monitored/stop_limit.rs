@@ -17,13 +17,13 @@ const STOPS_PER_CORE: usize = 8;
 const SLOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The limit that all providers share.
-pub(crate) static STOP_LIMIT: LazyLock<StopLimit> = LazyLock::new(|| {
+pub static STOP_LIMIT: LazyLock<StopLimit> = LazyLock::new(|| {
     StopLimit::new(STOPS_PER_CORE * std::thread::available_parallelism().map_or(1, NonZero::get))
 });
 
 /// Gives slots to the oldest and the newest stop in turn, so that a forced deletion or another
 /// tenant's pod does not wait for a large deletion, and no stop waits forever.
-pub(crate) struct StopLimit {
+pub struct StopLimit {
     slots: Arc<Semaphore>,
     queue: Mutex<Queue>,
 }
@@ -40,7 +40,7 @@ impl StopLimit {
     }
 
     /// Removes the limit for the rest of the process's life.
-    pub(crate) fn remove(&self) {
+    pub fn remove(&self) {
         self.slots.close();
     }
 

@@ -7,7 +7,7 @@ use boss_sandbox::{SandboxId, checkpoint::Checkpoint};
 use futures_util::future::BoxFuture;
 
 use super::{Monitored, hibernation, image_ref, owner, retained_files, status_unknown};
-use crate::runtime::{Description, Error, Record, SandboxStore};
+use crate::{Description, Error, Record, SandboxStore};
 
 impl SandboxStore for Monitored {
     fn description(&self) -> &Description {

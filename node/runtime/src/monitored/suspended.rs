@@ -17,7 +17,7 @@ use boss_sandbox::{
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::Monitored;
-use crate::runtime::{Error, Suspension};
+use crate::{Error, Suspension};
 
 const MARKER_FILE: &str = "suspended";
 /// The timeout for freezing: a process in uninterruptible sleep cannot be frozen.

@@ -14,7 +14,7 @@ use boss_sandbox::{
 };
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::runtime::Error;
+use crate::Error;
 
 /// The delay between two scans.
 const SCAN_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,7 +22,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(20);
 const SCANS_MAX: usize = 500;
 
 /// Sends SIGKILL until no process of the sandbox is left.
-pub(in crate::runtime) async fn kill_until_absent(
+pub(crate) async fn kill_until_absent(
     id: &SandboxId,
     state: Option<&State>,
     groups: &[cgroup::Cgroup],

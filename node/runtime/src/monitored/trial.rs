@@ -6,6 +6,7 @@ use std::{
     sync::atomic::Ordering,
 };
 
+use boss_node_host::pod_network::{Addresses, Network};
 use boss_proto::{
     features::Feature,
     intent::{NetworkMode, Reason, SandboxClass},
@@ -17,10 +18,7 @@ use boss_sandbox::{
 };
 
 use super::{Monitored, create_failed, owner};
-use crate::{
-    network::{Addresses, Network},
-    runtime::{Error, Resources, registry},
-};
+use crate::{Error, Resources, registry};
 
 impl Monitored {
     async fn run_trial(&self, id: &SandboxId, mode: Option<NetworkMode>) -> Result<Exit, Error> {

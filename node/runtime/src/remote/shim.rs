@@ -50,7 +50,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Runs the shim until the sandbox exits. The only argument is the sandbox's directory.
-pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+pub fn run(args: &mut dyn Iterator<Item = OsString>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let (Some(dir), Ok(runtime)) = (args.next(), runtime) else { return ExitCode::FAILURE };
     runtime.block_on(Box::pin(async {

@@ -70,7 +70,7 @@ impl Record {
 
 /// The reason why a sandbox whose shim has started is not reported as running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum StatusOverride {
+pub enum StatusOverride {
     /// The remote cluster has not started the pod yet.
     Starting(String),
     /// The state of the remote pod is unknown.
@@ -79,7 +79,7 @@ pub(crate) enum StatusOverride {
 
 /// The state files in one remote sandbox's directory.
 #[derive(Debug, Clone)]
-pub(crate) struct State {
+pub struct State {
     dir: PathBuf,
 }
 
@@ -111,7 +111,8 @@ pub(super) async fn read_login(client: &Client, namespace: &str) -> Result<Login
 }
 
 impl State {
-    pub(crate) fn new(dir: &Path) -> Self {
+    /// Uses the files in a sandbox's directory.
+    pub fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
@@ -161,7 +162,7 @@ impl State {
 
     /// Stores the Secret's token if it has changed. If the Secret cannot be read, the old token is
     /// kept.
-    pub(crate) async fn refresh_token(&self, local: &Client) {
+    pub async fn refresh_token(&self, local: &Client) {
         let Ok(settings) = self.settings() else { return };
         let path = self.dir.join(TOKEN);
         if let Ok(login) = read_login(local, &settings.local_namespace).await
@@ -190,7 +191,8 @@ impl State {
         files::write(&self.layer(), RECORD, record)
     }
 
-    pub(crate) fn status_override(&self) -> Option<StatusOverride> {
+    /// Reads what the shim has reported for the status, if anything.
+    pub fn status_override(&self) -> Option<StatusOverride> {
         files::read(&self.dir, STATUS_OVERRIDE).ok().flatten()
     }
 
@@ -208,7 +210,7 @@ impl State {
     }
 
     /// Whether the remote pod is known not to run, or the sandbox has been removed.
-    pub(crate) fn is_absent(&self) -> bool {
+    pub fn is_absent(&self) -> bool {
         self.dir.join(ABSENT).exists() || !self.dir.exists()
     }
 

@@ -15,7 +15,7 @@ use super::{
     helper::{EROFS, MACHINE, Machine},
     snapshot::command_records,
 };
-use crate::runtime::Error;
+use crate::Error;
 
 /// The file of a checkpoint with the [`SavedMachine`].
 const STATE: &str = "machine.json";

@@ -13,7 +13,7 @@ use boss_vm::{
     shim::DiskImage,
 };
 
-use crate::runtime::{Error, Resources};
+use crate::{Error, Resources};
 
 pub(super) fn resolve(
     spec: &Spec,

@@ -17,6 +17,11 @@ use boss_base::{
     http_client::{self, Builder, Client},
     tls::{Trust, system_ca_bundle},
 };
+use boss_node_host::{
+    disk::{ADVICE, Ledger},
+    pressure::lacking_bytes,
+};
+use boss_node_images::{redirect, snapshot_digest};
 use boss_proto::intent::Reason;
 use boss_sandbox::container::Artifact;
 use bytes::Bytes;
@@ -28,13 +33,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use serde::{Deserialize, Serialize};
 
 use super::{create_failed, helper};
-use crate::{
-    artifacts::snapshot_digest,
-    disk::{ADVICE, Ledger},
-    pressure::lacking_bytes,
-    redirect,
-    runtime::{Error, Resources, WaitReason},
-};
+use crate::{Error, Resources, WaitReason};
 
 const REDIRECTS_MAX: usize = 5;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

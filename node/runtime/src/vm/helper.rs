@@ -191,7 +191,7 @@ pub(super) fn sweep_images(images: &Path) {
 }
 
 /// Runs `boss-node vm`. The arguments are those after [`COMMAND`].
-pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+pub fn run(args: &mut dyn Iterator<Item = OsString>) -> ExitCode {
     let result =
         match (args.next().as_deref().and_then(|subcommand| subcommand.to_str()), args.next()) {
             (Some(PREPARE), None) => serve_job(Job::perform),

@@ -15,7 +15,7 @@ use boss_vm::{
 };
 
 use super::disk_image;
-use crate::runtime::{Error, Resources};
+use crate::{Error, Resources};
 
 /// The size limit of a kernel, and of an initramfs.
 const FILE_BYTES_MAX: u64 = 256 << 20;

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_node_images::{Capture, SavedState};
 use boss_proto::{intent::Reason, snapshots::requirements::MEMORY_DEVICES};
 use boss_sandbox::{
     commands::{RESTORED, Store, record::Record},
@@ -22,10 +23,7 @@ use super::{
     compatibility::{self, requirements},
     helper::{EROFS, MACHINE, Machine},
 };
-use crate::{
-    artifacts::{Capture, SavedState},
-    runtime::{Error, Resources},
-};
+use crate::{Error, Resources};
 
 const MEMORY: &str = "memory";
 const DEVICES: &str = "devices";

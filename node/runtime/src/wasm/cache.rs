@@ -11,6 +11,8 @@ use std::{
 };
 
 use boss_base::files;
+use boss_node_host::disk::Ledger;
+use boss_node_images::snapshot_digest;
 use boss_proto::intent::Reason;
 use boss_sandbox::container::Module;
 use tokio::sync::Semaphore;
@@ -20,11 +22,7 @@ use super::{
     source::{Download, Source},
     tool::{Failure, MODULE_BYTES_MAX, Tool},
 };
-use crate::{
-    artifacts::snapshot_digest,
-    disk::Ledger,
-    runtime::{Error, WaitReason},
-};
+use crate::{Error, WaitReason};
 
 /// The cache size limit. Beyond it, the least recently used modules are evicted.
 const CACHE_BYTES_MAX: u64 = 2 << 30;

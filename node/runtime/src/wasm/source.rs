@@ -13,7 +13,7 @@ use boss_sandbox::{
 };
 use rustix::fs::{Mode, OFlags, open};
 
-use crate::runtime::Resources;
+use crate::Resources;
 
 /// The source of a module.
 pub(super) enum Source<'a> {

@@ -10,6 +10,10 @@ use std::{
 
 use boss_base::tasks::OnExit;
 use boss_dockerfile::{Access, Mount, Run};
+use boss_node_images::{
+    build::{Area, children},
+    snapshot_digest as sha256,
+};
 use boss_proto::ids::Uid;
 use boss_sandbox::container::Container;
 
@@ -17,13 +21,7 @@ use super::{
     Builds, Error,
     mounts::{set_access, volume_at},
 };
-use crate::{
-    agent::sandbox_index::SandboxIndex,
-    artifacts::{
-        build::{Area, children},
-        snapshot_digest as sha256,
-    },
-};
+use crate::sandbox_index::SandboxIndex;
 
 const DATA: &str = "data";
 /// The extension of a pod's file if it needs the cache for itself.

@@ -8,9 +8,8 @@ use std::{
 
 use boss_base::tls::system_ca_bundle;
 use boss_dockerfile::{Copy, CopySource};
+use boss_node_images::build::download;
 use boss_sandbox::{Spec, Workload, container::Mount, variables::escape};
-
-use crate::artifacts::build::download;
 
 /// The directory in the sandbox for the program and the files that it needs.
 const DIR: &str = "/.boss-downloader";

@@ -9,6 +9,7 @@ use std::{
 };
 
 use boss_dockerfile::{Access, Mount, Operation, Run, Source};
+use boss_node_runtime as runtime;
 use boss_proto::{
     builds::{LONG_COMMAND, STEP_ANNOTATION, STEP_CONTAINER},
     intent::Reason,
@@ -19,22 +20,27 @@ use boss_sandbox::{
     container::{self, Container},
     variables::escape,
 };
+use futures_util::future::BoxFuture;
 
 use super::{Builds, Error, Masker, downloader};
-use crate::runtime;
 
 impl Builds {
     /// Completes the spec if the container is a build step.
-    pub(in crate::agent) async fn prepare(
-        &self,
-        pod: &v1::Pod,
-        spec: &mut Spec,
-        values: &Values,
-    ) -> Result<(), runtime::Error> {
-        let step = pod.metadata.as_ref().and_then(|meta| meta.annotations.get(STEP_ANNOTATION));
-        let Some(step) = step.filter(|_| spec.container == STEP_CONTAINER) else { return Ok(()) };
-        let prepared = self.prepare_step(step, spec, values).await;
-        prepared.map_err(|error| runtime::Error::sandbox(Reason::InvalidSpec, error.to_string()))
+    pub fn prepare<'a>(
+        &'a self,
+        pod: &'a v1::Pod,
+        spec: &'a mut Spec,
+        values: &'a Values,
+    ) -> BoxFuture<'a, Result<(), runtime::Error>> {
+        Box::pin(async move {
+            let step = pod.metadata.as_ref().and_then(|meta| meta.annotations.get(STEP_ANNOTATION));
+            let Some(step) = step.filter(|_| spec.container == STEP_CONTAINER) else {
+                return Ok(());
+            };
+            let prepared = self.prepare_step(step, spec, values).await;
+            prepared
+                .map_err(|error| runtime::Error::sandbox(Reason::InvalidSpec, error.to_string()))
+        })
     }
 
     async fn prepare_step(

@@ -10,12 +10,13 @@ use std::{
 
 use boss_client::tunnel::{FRAME_BYTES_MAX, Frames, frame_message};
 use boss_dockerfile::{Mount, Operation};
+use boss_node_images::build::Area;
 use boss_proto::{ids::Uid, v1};
 use boss_sandbox::logs::{reader::LogReader, record::Record};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::{Builds, Masker};
-use crate::{agent::sandbox::Sandbox, artifacts::build::Area};
+use crate::sandbox::Sandbox;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);

@@ -3,6 +3,11 @@
 use std::path::PathBuf;
 
 use boss_dockerfile::{ImageConfig as OciConfig, Operation, Source};
+use boss_node_images::{
+    Credentials, ImageGuard, Origin, Progress, PullPolicy, Reference,
+    build::{self, CopyFrom, Step},
+    check_architecture,
+};
 use boss_proto::{
     builds::STEP_CONTAINER,
     ids::Uid,
@@ -15,14 +20,7 @@ use boss_sandbox::{
 };
 
 use super::{Builds, Error};
-use crate::{
-    agent::sandbox::Sandbox,
-    artifacts::{
-        self, Credentials, ImageGuard, Origin, Progress, PullPolicy, Reference,
-        build::{self, CopyFrom, Step},
-        check_architecture,
-    },
-};
+use crate::sandbox::Sandbox;
 
 /// The mounts that providers add to those of the pod.
 const SYSTEM_MOUNTS: [&str; 7] = [
@@ -190,7 +188,7 @@ impl Builds {
         let configs = call.docker_configs.iter().filter(|config| !config.is_empty());
         let credentials: Result<Vec<_>, _> =
             configs.map(|config| Credentials::parse(config)).collect();
-        let credentials = credentials.map_err(artifacts::Error::from)?;
+        let credentials = credentials.map_err(boss_node_images::Error::from)?;
         let image = if snapshots::name_of(&call.image).is_some() {
             self.fetch_snapshot(namespace, &call.image, &credentials).await?
         } else {
@@ -208,7 +206,7 @@ impl Builds {
         namespace: &str,
         call: &v1::BaseImageCall,
         credentials: &[Credentials],
-    ) -> Result<ImageGuard, artifacts::Error> {
+    ) -> Result<ImageGuard, boss_node_images::Error> {
         let name: Reference = call.image.parse()?;
         let pinned = call.digest.parse().map_or_else(|_| name.clone(), |digest| name.at(digest));
         let always_pull =
@@ -281,11 +279,11 @@ fn require_layers(image: ImageGuard) -> Result<ImageGuard, Error> {
     }
 }
 
-fn check_layer_count(parent: &[PathBuf]) -> Result<(), artifacts::Error> {
+fn check_layer_count(parent: &[PathBuf]) -> Result<(), boss_node_images::Error> {
     if parent.len() < LAYERS_MAX {
         return Ok(());
     }
-    Err(artifacts::Error::Snapshot(format!(
+    Err(boss_node_images::Error::Snapshot(format!(
         "the image would have more than {LAYERS_MAX} layers: combine instructions, or copy the files into a new stage"
     )))
 }

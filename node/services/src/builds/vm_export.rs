@@ -9,14 +9,12 @@ use std::{
 
 use boss_dockerfile::Access;
 use boss_guest::protocol::machine::{EXPORT_ARCHIVE, EXPORT_ERROR, EXPORT_VOLUME};
+use boss_node_images::build::Area;
 use boss_proto::{ids::Uid, intent::SandboxClass};
 use boss_sandbox::container::{Container, Mount};
 
 use super::{Builds, Error, cache_mounts::Cache};
-use crate::{
-    agent::sandbox::Sandbox,
-    artifacts::{self, build::Area},
-};
+use crate::sandbox::Sandbox;
 
 const ERROR_BYTES_MAX: u64 = 1_000;
 
@@ -56,7 +54,7 @@ impl Builds {
             }
             let cause = String::from_utf8_lossy(&cause);
             let message = format!("the microVM did not export the step's files: {cause:?}");
-            return Err(artifacts::Error::Snapshot(message).into());
+            return Err(boss_node_images::Error::Snapshot(message).into());
         };
         Ok(Some(self.images.unpack_export(archive, volume.dir).await?))
     }

@@ -2,6 +2,7 @@
 //! of the container overrides the same field of the pod. Pure: no I/O.
 
 use boss_client::sandbox::DEFAULT_USER_ANNOTATION;
+use boss_node_host::pod_network::DOMAIN;
 use boss_proto::{
     annotations::DOCKER_CONTAINER,
     intent::{ArtifactType, Isolation, NetworkMode, ProfileType, Reason, SandboxClass},
@@ -13,8 +14,7 @@ use boss_sandbox::container::{
     Artifact, BootDisk, Container, LocalhostProfile, Network, Port, Seccomp, Security, Wasm,
 };
 
-use super::Refusal;
-use crate::{agent::engine::order::Role, network::directory::DOMAIN};
+use super::{Refusal, Role};
 
 /// The length limit of the kernel, and of a DNS label.
 const HOSTNAME_BYTES_MAX: usize = 63;

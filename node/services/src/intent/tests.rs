@@ -223,7 +223,7 @@ fn a_deletions_grace_period_overrides_the_pods() {
     pod.spec.as_mut().unwrap().termination_grace_period_seconds = Some(7);
     assert_eq!(grace_period(&pod), Duration::from_secs(7));
     let annotations = &mut pod.metadata.as_mut().unwrap().annotations;
-    annotations.insert(DELETION_GRACE_ANNOTATION.to_owned(), "0".to_owned());
+    annotations.insert(annotations::GRACE.to_owned(), "0".to_owned());
     assert_eq!(grace_period(&pod), Duration::ZERO);
 }
 

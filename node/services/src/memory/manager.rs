@@ -14,6 +14,7 @@ use boss_base::{
     swap::Swap,
     tasks::{OnExit, Tasks},
 };
+use boss_node_host::pressure;
 use boss_proto::{hibernation, lifetime, v1};
 use boss_sandbox::cgroup::Layout;
 use rustix::time::{ClockId, clock_gettime};
@@ -23,7 +24,7 @@ use super::{
     policy::{self, Headroom, Sample},
     tracked::Tracked,
 };
-use crate::{agent::sandbox_index::SandboxIndex, pressure};
+use crate::sandbox_index::SandboxIndex;
 
 /// The allocation rate that cannot exhaust the free memory between two polls.
 const BURST_BYTES_PER_MS: u64 = 4 << 20;
@@ -42,7 +43,7 @@ const VICTIMS_MAX: usize = 8;
 const PREFETCH_THREADS_MAX: usize = 4;
 
 /// Keeps memory free on the node.
-pub(crate) struct MemoryManager {
+pub struct MemoryManager {
     index: SandboxIndex,
     cgroups: Layout,
     clock: Arc<dyn Clock>,
@@ -62,7 +63,7 @@ pub(crate) struct MemoryManager {
 
 impl MemoryManager {
     /// Spawns the thread, which runs until the agent's tasks are cancelled.
-    pub(crate) fn start(
+    pub fn start(
         index: SandboxIndex,
         cgroups: Layout,
         clock: Arc<dyn Clock>,

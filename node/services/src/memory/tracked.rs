@@ -10,7 +10,7 @@ use boss_sandbox::{
 };
 
 use super::policy::{self, Headroom, Sample};
-use crate::agent::{activity::Activity, sandbox::Sandbox};
+use crate::{activity::Activity, sandbox::Sandbox};
 
 /// A sandbox is active if it uses more than one CPU divided by this.
 const ACTIVE_CPU_DIVISOR: u32 = 20;

@@ -5,12 +5,12 @@ mod families;
 
 use std::{fmt::Write, sync::Arc};
 
+use boss_node_runtime::guest::Usage;
 use boss_proto::quantity::Amounts;
 use boss_sandbox::spec::Limits;
 
 use self::families::{FAMILIES, Family, LabelSet};
 use super::sample::{ContainerInfo, ContainerSample, NodeSample, PodSample};
-use crate::runtime::guest::Usage;
 
 /// The number of series in one chunk of a response, which has several megabytes on a full node.
 const CHUNK_SERIES: usize = 128;

@@ -14,13 +14,13 @@ const TOKEN_KEY: &str = "metrics.token_file";
 #[derive(Debug, Clone)]
 pub struct Metrics {
     /// The listen address.
-    pub listen: SocketAddr,
+    pub(crate) listen: SocketAddr,
     /// The SHA-256 hash of the bearer token that scrapes must send.
-    pub token_hash: Option<Vec<u8>>,
+    pub(crate) token_hash: Option<Vec<u8>>,
 }
 
-/// Returns `None` if the endpoint is disabled.
-pub(super) fn read(
+/// Reads the section `[metrics]`. Returns `None` if the endpoint is disabled.
+pub fn read_config(
     root: &mut Section,
     base_dir: &Path,
     problems: &mut Problems,
@@ -76,7 +76,7 @@ mod tests {
         ] {
             let mut root = Section::root(format!("metrics = {{ {settings} }}").parse().unwrap());
             let mut problems = Problems::default();
-            let metrics = read(&mut root, dir.path(), &mut problems);
+            let metrics = read_config(&mut root, dir.path(), &mut problems);
             let found: String = problems.into_vec().iter().map(ToString::to_string).collect();
             assert!(found.contains(expected), "{settings}: {found}");
             assert_eq!(metrics.is_some(), expected.is_empty(), "{settings}");

@@ -6,7 +6,7 @@ use boss_proto::ids::Uid;
 use tokio::time::Instant;
 
 use super::sampler;
-use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex};
+use crate::{sandbox::Sandbox, sandbox_index::SandboxIndex};
 
 /// A measurement walks the pod's files, so it happens less often than other samples.
 const INTERVAL: Duration = Duration::from_secs(60);

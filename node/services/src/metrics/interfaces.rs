@@ -3,15 +3,16 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
+use boss_node_runtime::guest::Usage;
 use boss_proto::{intent::SandboxClass, v1::TrafficTotals};
 
-use crate::{agent::sandbox::Sandbox, network::Networks, runtime::guest::Usage};
+use crate::sandbox::Sandbox;
 
 /// The counters of all interfaces of the host at one time.
 #[derive(Default)]
 pub(crate) struct Interfaces {
     counters: BTreeMap<String, Counters>,
-    networks: Option<Networks>,
+    link_names: Option<super::LinkNames>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -22,10 +23,10 @@ struct Counters {
 
 impl Interfaces {
     /// Reads the counters. Blocks.
-    pub(super) fn read(networks: Option<Networks>) -> Self {
+    pub(super) fn read(link_names: Option<super::LinkNames>) -> Self {
         // Another thread may be in a pod's network namespace at the moment.
         let text = fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
-        Self { counters: text.lines().filter_map(parse_line).collect(), networks }
+        Self { counters: text.lines().filter_map(parse_line).collect(), link_names }
     }
 
     /// Sets the network counters in `usage` to those of the sandbox's pod.
@@ -34,7 +35,7 @@ impl Interfaces {
         if sandbox.runtime.description().class() == SandboxClass::Remote {
             return;
         }
-        let link = self.networks.as_ref().and_then(|networks| networks.link(&sandbox.id.pod_uid()));
+        let link = self.link_names.as_ref().and_then(|name_of| name_of(&sandbox.id.pod_uid()));
         let host_end = link.and_then(|link| self.counters.get(&link));
         usage.totals.network_receive = host_end.map(|counters| counters.transmit);
         usage.totals.network_transmit = host_end.map(|counters| counters.receive);

@@ -27,8 +27,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{UsageRecorder, cadvisor, sampler, spawn, starts};
-use crate::config;
+use super::{Metrics, UsageRecorder, cadvisor, sampler, spawn, starts};
 
 /// Further connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 16;
@@ -50,7 +49,7 @@ struct Exporter {
 
 /// Binds the address, installs the metrics recorder and starts serving.
 pub(super) async fn start(
-    config: &config::Metrics,
+    config: &Metrics,
     node: cadvisor::Node,
     usage: UsageRecorder,
     tasks: &Tasks,

@@ -2,10 +2,10 @@
 
 use std::{fs, io, time::Duration};
 
+use boss_node_runtime::guest::Usage;
 use boss_sandbox::cgroup::{MemoryStats, is_physical_disk};
 
 use super::interfaces::Interfaces;
-use crate::runtime::guest::Usage;
 
 /// The unit of the times in /proc.
 const TICK_MILLIS: u64 = 10;

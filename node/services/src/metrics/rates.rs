@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
+use boss_node_runtime::guest::Usage;
 use boss_proto::v1;
-
-use crate::runtime::guest::Usage;
 
 /// The usage between two readings that are `window` apart.
 pub(crate) fn between(before: &Usage, after: &Usage, window: Duration) -> v1::Usage {

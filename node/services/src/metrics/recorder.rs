@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use boss_node_runtime::guest::Usage;
 use boss_proto::{annotations, ids::Uid, v1};
 
 use super::{
@@ -15,11 +16,11 @@ use super::{
     sample::{ContainerInfo, NodeSample, PodSample},
     sampler::needs_guest,
 };
-use crate::{agent::sandbox::Sandbox, network::Networks, runtime::guest::Usage};
+use crate::sandbox::Sandbox;
 
 /// The recorded usage. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct UsageRecorder(Arc<Mutex<State>>);
+pub struct UsageRecorder(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -30,7 +31,7 @@ struct State {
     node_history: History,
     /// The time of the sampler's latest tick.
     unix_seconds: u64,
-    networks: Option<Networks>,
+    link_names: Option<super::LinkNames>,
 }
 
 #[derive(Default)]
@@ -42,7 +43,7 @@ struct Series {
 
 impl UsageRecorder {
     /// Applies a pod's annotation.
-    pub(crate) fn update(&self, uid: &Uid, pod: Option<&v1::Pod>) {
+    pub fn update(&self, uid: &Uid, pod: Option<&v1::Pod>) {
         let value =
             pod.and_then(|pod| pod.metadata.as_ref()?.annotations.get(annotations::USAGE_HISTORY));
         if value.is_some_and(|value| value == "true") {
@@ -53,7 +54,7 @@ impl UsageRecorder {
     }
 
     /// Drops a pod's latest sample, so that the next one reads its limits again.
-    pub(crate) fn forget_latest(&self, uid: &Uid) {
+    pub fn forget_latest(&self, uid: &Uid) {
         if let Some(series) = self.lock().pods.get_mut(uid) {
             series.latest = None;
         }
@@ -89,14 +90,14 @@ impl UsageRecorder {
 
     /// Reads the current network counters.
     pub(crate) async fn interfaces(&self) -> Interfaces {
-        let networks = self.lock().networks.clone();
-        boss_base::tasks::spawn_blocking(move || Interfaces::read(networks))
+        let link_names = self.lock().link_names.clone();
+        boss_base::tasks::spawn_blocking(move || Interfaces::read(link_names))
             .await
             .unwrap_or_default()
     }
 
-    pub(super) fn set_networks(&self, networks: Networks) {
-        self.lock().networks = Some(networks);
+    pub(super) fn set_link_names(&self, link_names: super::LinkNames) {
+        self.lock().link_names = Some(link_names);
     }
 
     /// Whether the pod is sampled at the short interval: it is annotated, or has no history yet.

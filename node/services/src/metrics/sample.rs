@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_node_runtime::guest::Usage;
 use boss_proto::{intent::SandboxClass, v1};
 use boss_sandbox::{
     SandboxId, Workload,
@@ -11,7 +12,7 @@ use boss_sandbox::{
 };
 
 use super::rates;
-use crate::{agent::sandbox::Sandbox, runtime::guest::Usage};
+use crate::sandbox::Sandbox;
 
 /// The time of a sample.
 #[derive(Clone, Copy, Default)]

@@ -12,7 +12,7 @@ use super::{
     machine,
     sample::{ContainerInfo, ContainerSample, NodeSample, PodSample, Time},
 };
-use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex};
+use crate::{sandbox::Sandbox, sandbox_index::SandboxIndex};
 
 /// The interval for new and annotated pods.
 const TICK: Duration = Duration::from_secs(5);

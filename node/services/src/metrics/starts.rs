@@ -8,19 +8,19 @@ use boss_proto::intent::SandboxClass;
 use tokio::time::Instant;
 
 /// Times consecutive phases of a container's start.
-pub(crate) struct PhaseTimer {
+pub struct PhaseTimer {
     class: SandboxClass,
     began: Instant,
 }
 
 impl PhaseTimer {
     /// Begins the first phase.
-    pub(crate) fn start(class: SandboxClass) -> Self {
+    pub fn start(class: SandboxClass) -> Self {
         Self { class, began: Instant::now() }
     }
 
     /// Records a phase that has succeeded, and begins the next.
-    pub(crate) fn finish(&mut self, phase: &'static str) {
+    pub fn finish(&mut self, phase: &'static str) {
         let now = Instant::now();
         metrics::histogram!(START_PHASE_SECONDS, "class" => self.class.as_str(), "phase" => phase)
             .record(now - self.began);
@@ -30,12 +30,12 @@ impl PhaseTimer {
 
 /// Counts a container's request for an image. `fetched` is whether layers had to be fetched, or
 /// `None` if the request failed.
-pub(crate) fn count_image_request(fetched: Option<bool>) {
+pub fn count_image_request(fetched: Option<bool>) {
     metrics::counter!(IMAGE_REQUESTS, "result" => result(fetched)).increment(1);
 }
 
 /// Counts a restart of a container.
-pub(crate) fn count_restart() {
+pub fn count_restart() {
     metrics::counter!(CONTAINER_RESTARTS).increment(1);
 }
 

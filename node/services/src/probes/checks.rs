@@ -9,7 +9,7 @@ use super::action::Action;
 
 /// The probes and hooks of one container.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Checks {
+pub struct Checks {
     pub(super) post_start: Option<Action>,
     pub(super) pre_stop: Option<Action>,
     pub(super) startup: Option<Probe>,
@@ -55,7 +55,7 @@ impl fmt::Display for Kind {
 
 impl Checks {
     /// Reads the probes and hooks from a container's spec.
-    pub(crate) fn from_container(container: &v1::Container) -> Self {
+    pub fn from_container(container: &v1::Container) -> Self {
         let ports = &container.ports;
         let lifecycle = container.lifecycle.clone().unwrap_or_default();
         let hook = |hook: Option<v1::LifecycleHandler>| Action::from_hook(&hook?, ports);
@@ -72,7 +72,7 @@ impl Checks {
 
     /// Replaces `$(NAME)` in the commands of probes, not of hooks. As with the kubelet, only the literal values in `env` count, so
     /// no secret gets into a command line or an event; a variable with `valueFrom` is empty.
-    pub(crate) fn expand_variables(&mut self, env: &[v1::EnvVar]) {
+    pub fn expand_variables(&mut self, env: &[v1::EnvVar]) {
         let values =
             env.iter().map(|variable| (variable.name.clone(), variable.value.clone())).collect();
         let probes = [&mut self.startup, &mut self.readiness, &mut self.liveness];
@@ -84,17 +84,17 @@ impl Checks {
     }
 
     /// Whether the container has a postStart hook.
-    pub(crate) fn has_post_start(&self) -> bool {
+    pub fn has_post_start(&self) -> bool {
         self.post_start.is_some()
     }
 
     /// Whether the container has a preStop hook.
-    pub(crate) fn has_pre_stop(&self) -> bool {
+    pub fn has_pre_stop(&self) -> bool {
         self.pre_stop.is_some()
     }
 
     /// Whether the container has neither probes nor a postStart hook.
-    pub(crate) fn needs_no_worker(&self) -> bool {
+    pub fn needs_no_worker(&self) -> bool {
         let probes = [&self.startup, &self.readiness, &self.liveness];
         self.post_start.is_none() && probes.into_iter().all(Option::is_none)
     }

@@ -2,12 +2,12 @@
 
 use std::{io, time::Duration};
 
-use crate::runtime::guest::DialError;
+use boss_node_runtime::guest::DialError;
 
 /// A failed action and its cause.
 #[derive(Debug, thiserror::Error)]
 #[error("{action}: {cause}")]
-pub(crate) struct Failure {
+pub struct Failure {
     pub(super) action: String,
     pub(super) cause: Error,
 }

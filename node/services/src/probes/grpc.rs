@@ -6,6 +6,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use boss_node_runtime::guest::Connection;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tonic::transport::Endpoint;
@@ -14,7 +15,6 @@ use tonic_health::pb::{
 };
 
 use super::error::Error;
-use crate::runtime::guest::Connection;
 
 pub(super) async fn check(
     stream: Connection,

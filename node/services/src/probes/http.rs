@@ -4,6 +4,7 @@
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
 use boss_base::tls::Trust;
+use boss_node_runtime::guest::{Connection, Guest};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header, response::Parts};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
@@ -11,7 +12,6 @@ use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{action::Get, error::Error, url::Url};
-use crate::runtime::guest::{Connection, Guest};
 
 /// The statuses that count as success.
 const SUCCESS_STATUSES: std::ops::Range<u16> = 200..400;

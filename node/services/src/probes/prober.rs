@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
+use boss_node_runtime::guest::{Connection, Guest, Io, Open, Outcome, Output, Spec, Start};
+use futures_util::{StreamExt, future::BoxFuture, stream};
 use tokio::sync::mpsc;
 
 use super::{
@@ -14,21 +15,22 @@ use super::{
     error::{Error, Failure},
     grpc, http,
 };
-use crate::runtime::guest::{Connection, Guest, Io, Open, Outcome, Output, Spec, Start};
 
 /// The amount of a command's output that is kept for the failure message.
 const OUTPUT_BYTES_MAX: usize = 256;
 
 /// Runs the container's preStop hook, if it has one.
-pub(crate) async fn pre_stop(
-    target: &ProbeTarget,
-    checks: &Checks,
+pub fn pre_stop<'a>(
+    target: &'a ProbeTarget,
+    checks: &'a Checks,
     timeout: Duration,
-) -> Result<(), Failure> {
-    match &checks.pre_stop {
-        Some(hook) => run(hook, target, timeout).await,
-        None => Ok(()),
-    }
+) -> BoxFuture<'a, Result<(), Failure>> {
+    Box::pin(async move {
+        match &checks.pre_stop {
+            Some(hook) => run(hook, target, timeout).await,
+            None => Ok(()),
+        }
+    })
 }
 
 /// Runs an action. The error names the action and its result.

@@ -10,6 +10,7 @@ use boss_base::{
     clock::SystemClock,
     proc_stat::{self, ProcStat},
 };
+use boss_node_runtime::guest::NamespaceGuest;
 use boss_proto::v1;
 use boss_sandbox::{
     Fence,
@@ -19,7 +20,6 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::runtime::guest::NamespaceGuest;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

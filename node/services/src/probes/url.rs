@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use boss_node_images::redirect::remove_dot_segments;
 use http::uri::Authority;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
@@ -118,20 +119,4 @@ impl Url {
         next.target = encode(&remove_dot_segments(&path), ESCAPED_IN_PATH, query);
         Some(next)
     }
-}
-
-/// Resolves the segments `.` and `..` of an absolute path.
-fn remove_dot_segments(path: &str) -> String {
-    let mut segments = Vec::new();
-    for segment in path.split('/').skip(1) {
-        match segment {
-            "." => {}
-            ".." => drop(segments.pop()),
-            _ => segments.push(segment),
-        }
-    }
-    if path.ends_with("/.") || path.ends_with("/..") {
-        segments.push("");
-    }
-    format!("/{}", segments.join("/"))
 }

@@ -20,7 +20,7 @@ use boss_sandbox::{
 };
 use bytes::Bytes;
 
-use crate::agent::streams::{commands::convert, logs::to_proto};
+use crate::streams::{commands::convert, logs::to_proto};
 
 /// Only this many of the latest commands, and of the latest failed ones, keep their output.
 const OUTPUTS_MAX: usize = 20;

@@ -3,6 +3,8 @@
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
+use boss_node_images::{Credentials, Images, Origin, Reference};
+use boss_node_runtime::{self as runtime, cpu};
 use boss_proto::{
     ids::Uid,
     image_indexes::UNSUITABLE_NODE,
@@ -17,19 +19,13 @@ use tokio::{
 };
 
 use super::Fetcher;
-use crate::{
-    agent::sandbox_index::SandboxIndex,
-    artifacts::{self, Credentials, Images, Origin, Reference},
-    cpu,
-    network::RESOLVED_FILE,
-    runtime,
-};
+use crate::{sandbox_index::SandboxIndex, snapshots::RESOLVED_FILE};
 
 /// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 enum CallError {
     #[error(transparent)]
-    Store(#[from] artifacts::Error),
+    Store(#[from] boss_node_images::Error),
     #[error(transparent)]
     Provider(#[from] runtime::Error),
     #[error("{0}")]
@@ -37,7 +33,7 @@ enum CallError {
 }
 
 /// Serves one request.
-pub(in crate::agent) async fn serve(
+pub(crate) async fn serve(
     request: Incoming,
     fetcher: &Fetcher,
     index: &SandboxIndex,
@@ -173,12 +169,10 @@ async fn capture(
         if runtime.description().class() == SandboxClass::Container {
             capture.set_requirements("", cpu::container_properties());
         }
-        let resolved = fetcher.networks.iter().flat_map(|networks| networks.resolved_names(&pod));
-        let resolved: Vec<_> = resolved.collect();
-        if !resolved.is_empty() {
-            let written = serde_json::to_vec(&resolved)
-                .map_err(std::io::Error::from)
-                .and_then(|text| std::fs::write(capture.file(RESOLVED_FILE), text));
+        if let Some(text) =
+            fetcher.networks.as_ref().and_then(|networks| networks.resolved_names(&pod))
+        {
+            let written = text.and_then(|text| std::fs::write(capture.file(RESOLVED_FILE), text));
             written.map_err(|_| {
                 CallError::Other("cannot write the snapshot: free disk space on the node")
             })?;
@@ -215,9 +209,9 @@ async fn prepare(call: v1::PrepareCall, images: &Images) -> v1::SnapshotAnswer {
     match images.prepare(call).await {
         Ok(image) => v1::SnapshotAnswer { image: Some(image), ..Default::default() },
         Err(
-            error @ (artifacts::Error::DiskFull(_)
-            | artifacts::Error::NotFound(_)
-            | artifacts::Error::NoSuchPlatform { .. }),
+            error @ (boss_node_images::Error::DiskFull(_)
+            | boss_node_images::Error::NotFound(_)
+            | boss_node_images::Error::NoSuchPlatform { .. }),
         ) => failed(UNSUITABLE_NODE, error.to_string()),
         Err(error) => failed(error.reason(), error.to_string()),
     }
@@ -227,12 +221,12 @@ async fn push(call: v1::PushCall, images: &Images) -> Result<String, CallError> 
     let request = call.request.unwrap_or_default();
     let credentials = match &request.docker_config[..] {
         [] => Vec::new(),
-        text => vec![Credentials::parse(text).map_err(artifacts::Error::from)?],
+        text => vec![Credentials::parse(text).map_err(boss_node_images::Error::from)?],
     };
     let destination = reference(&request.image)?;
     Ok(images.push_snapshot(&call.snapshot_uid, &destination, &credentials).await?.to_string())
 }
 
-fn reference(name: &str) -> Result<Reference, artifacts::Error> {
+fn reference(name: &str) -> Result<Reference, boss_node_images::Error> {
     Ok(name.parse()?)
 }

@@ -4,6 +4,7 @@
 use std::io;
 
 use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
+use boss_node_images::Images;
 use boss_proto::{
     storage_snapshots::MESSAGE_BYTES_MAX,
     v1::{StorageAnswer, StorageCall, storage_call::Body},
@@ -11,7 +12,7 @@ use boss_proto::{
 use tokio::{io::AsyncWriteExt, sync::mpsc};
 
 use super::{Error, StorageSnapshots};
-use crate::{agent::sandbox_index::SandboxIndex, artifacts::Images};
+use crate::sandbox_index::SandboxIndex;
 
 /// The number of responses that wait for the tunnel. Each may hold a blob.
 const QUEUED_RESPONSES_MAX: usize = 2;
@@ -30,12 +31,7 @@ impl Output {
 
 impl StorageSnapshots {
     /// Serves one request. The work is cancelled when the server closes the stream.
-    pub(in crate::agent) async fn serve(
-        &self,
-        request: Incoming,
-        index: &SandboxIndex,
-        images: &Images,
-    ) {
+    pub(crate) async fn serve(&self, request: Incoming, index: &SandboxIndex, images: &Images) {
         let Ok(stream) = request.accept() else { return };
         let (reader, mut writer) = tokio::io::split(Socket::start(&self.tasks, stream, ()));
         let mut frames = Frames::new(reader, MESSAGE_BYTES_MAX);

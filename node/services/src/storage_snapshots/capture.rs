@@ -4,16 +4,14 @@
 use std::{fs, io, path::Path, sync::Arc};
 
 use boss_chunks::{BlobId, Capture, Key, Manifest, Source, Summary};
+use boss_node_host::volumes::snapshots::{Scratch, SnapshotStore};
 use boss_proto::{
     ids::Uid,
     v1::{CaptureStorageCall, CapturedStorage, StorageSource},
 };
 
 use super::{CLAIM_ROOT, Error, Locked, SCRATCH_DIR, StorageSnapshots, calls::Output};
-use crate::{
-    agent::{pod_state::PodExport, sandbox_index::SandboxIndex},
-    volumes::snapshots::{Scratch, SnapshotStore},
-};
+use crate::{pod_state::PodExport, sandbox_index::SandboxIndex};
 
 /// How often the paused pass is tried, if a pod starts to use the claim during it.
 const PAUSES_MAX: usize = 3;

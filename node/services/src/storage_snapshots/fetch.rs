@@ -5,18 +5,18 @@ use std::{fs, path::Path, time::Duration};
 use boss_base::files::{create_private_directory, sync_directory};
 use boss_chunks::{BLOB_BYTES_MAX, BlobId, Index, Key};
 use boss_client::Session;
+use boss_node_host::volumes::snapshots::{Scratch, SnapshotStore};
 use boss_proto::{
     ids::ServerId,
     quantity::Bytes,
     storage_snapshots,
     v1::{self, StorageSnapshotName, storage_blobs_client::StorageBlobsClient},
 };
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use tokio::{sync::OnceCell, time::timeout};
 use tonic::transport::Channel;
 
 use super::{Error, Locked, SCRATCH_DIR, StorageSnapshots};
-use crate::volumes::snapshots::{Scratch, SnapshotStore};
 
 /// The number of blobs that are fetched at once.
 const CONCURRENT_READS: usize = 3;
@@ -67,8 +67,13 @@ impl Remote {
 impl StorageSnapshots {
     /// Creates `dir` with the files of a snapshot, atomically and durably: one subdirectory for
     /// each of its roots. Does nothing if `dir` exists.
-    pub async fn restore(&self, namespace: &str, name: &str, dir: &Path) -> Result<(), Error> {
-        self.restore_if(namespace, name, None, dir).await
+    pub fn restore<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.restore_if(namespace, name, None, dir))
     }
 
     /// Like [`Self::restore`], but fails unless the snapshot has the given uid.

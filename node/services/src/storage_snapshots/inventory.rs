@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use boss_node_host::{
+    disk::{Item, Owner, Scope, Store},
+    volumes::snapshots::SnapshotStore,
+};
 use boss_proto::disk::DataKind;
 use futures_util::future::BoxFuture;
 
 use super::{SCRATCH_DIR, StorageSnapshots, review::UIDS_MAX};
-use crate::{
-    disk::{Item, Owner, Scope, Store},
-    volumes::snapshots::SnapshotStore,
-};
 
 impl Store for StorageSnapshots {
     fn items(&self, scope: Scope) -> BoxFuture<'_, Vec<Item>> {

@@ -11,9 +11,8 @@ use std::{
     path::Path,
 };
 
+use boss_node_host::disk::Ledger;
 use nix::unistd::{SysconfVar, sysconf};
-
-use crate::disk::Ledger;
 
 /// The number of pages that are read at once.
 const BATCH_PAGES: usize = 256;

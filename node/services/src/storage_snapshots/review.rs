@@ -4,9 +4,9 @@
 use std::{path::PathBuf, time::Duration};
 
 use boss_base::tasks::OnExit;
+use boss_node_host::volumes::snapshots::{SnapshotStore, State};
 
 use super::{Error, StorageSnapshots};
-use crate::volumes::snapshots::{SnapshotStore, State};
 
 /// The interval between reviews. They catch the deletions that the leader could not announce.
 const INTERVAL: Duration = Duration::from_secs(600);
@@ -17,7 +17,7 @@ pub(super) const UIDS_MAX: usize = 2_000;
 
 impl StorageSnapshots {
     /// Spawns the task that reviews the snapshots, now and at intervals.
-    pub(in crate::agent) fn start_reviews(&self) {
+    pub(crate) fn start_reviews(&self) {
         let snapshots = self.clone();
         let token = self.tasks.token();
         let reviews = async move {

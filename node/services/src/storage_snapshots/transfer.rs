@@ -5,6 +5,10 @@ use std::{fs, io, path::Path, sync::Arc};
 
 use boss_base::files::{PRIVATE, create_private_directory, sync_directory, write_atomic};
 use boss_chunks::{Manifest, Receiver, SEED_ROOT, Sent, Source};
+use boss_node_host::{
+    disk::Ledger,
+    volumes::snapshots::{Scratch, SnapshotStore},
+};
 use boss_proto::v1::{
     CapturedStorage, ReceiveChangesCall, SendChangesCall, StorageAnswer, StorageSource,
 };
@@ -15,11 +19,7 @@ use super::{
     Error, Locked, SCRATCH_DIR, StorageSnapshots, calls::Output, capture::OpenSource,
     fetch::create_atomically, memory,
 };
-use crate::{
-    agent::{sandbox::Sandbox, sandbox_index::SandboxIndex},
-    disk::Ledger,
-    volumes::snapshots::{Scratch, SnapshotStore},
-};
+use crate::{sandbox::Sandbox, sandbox_index::SandboxIndex};
 
 /// The manifest of what was sent, in the directory of the snapshot on the source.
 const SENT_FILE: &str = "sent";

@@ -3,6 +3,7 @@
 
 use std::io::{self, ErrorKind};
 
+use boss_node_runtime::guest::{self, Guest, Place, Totals};
 use boss_proto::{
     commands::{
         FILE_ERROR, FILE_NOT_FOUND, FILE_PERMISSION_DENIED, NO_SPACE, NOT_A_DIRECTORY, NOT_RUNNING,
@@ -24,7 +25,6 @@ use super::{
     guest::{Error as GuestError, chunks},
     router::StreamCall,
 };
-use crate::runtime::guest::{self, Guest, Place, Totals};
 
 /// Starts the operation. Dropping the future leaves no partial file.
 pub(super) fn start(call: StreamCall<'_>) -> Result<StreamFuture, Error> {

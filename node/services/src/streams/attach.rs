@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boss_node_runtime::guest::{self, Guest, Io, Open, Outcome};
 use boss_proto::{
     commands::MAIN_PROCESS_ID,
     streams::Attach,
@@ -14,7 +15,6 @@ use super::{
     guest::{Error, forward, shorten, skipped_notice},
     router::ContainerStream,
 };
-use crate::runtime::guest::{self, Guest, Io, Open, Outcome};
 
 pub(super) type AttachStream = ContainerStream<Attach>;
 

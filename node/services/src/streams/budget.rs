@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The budget that all tunnels of a session share.
 #[derive(Clone)]
-pub(in crate::agent) struct Budget(Arc<Mutex<Calls>>);
+pub(crate) struct Budget(Arc<Mutex<Calls>>);
 
 #[derive(Default)]
 struct Calls {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use boss_client::tunnel::{FRAME_BYTES_MAX, Frames, Incoming, Socket};
+use boss_node_runtime::guest;
 use boss_proto::{
     commands::{NOT_RUNNING, SANDBOX_ERROR, TOO_MANY_COMMANDS},
     ids::Uid,
@@ -20,12 +21,9 @@ use tokio::{
 
 use super::{StreamContext, guest::shorten};
 use crate::{
-    agent::{
-        activity::{BusyGuard, WakeError},
-        engine::stopped_files::FileAccess,
-        sandbox::Sandbox,
-    },
-    runtime::guest,
+    activity::{BusyGuard, WakeError},
+    file_access::FileAccess,
+    sandbox::Sandbox,
 };
 
 /// How long a short operation waits for a slot.

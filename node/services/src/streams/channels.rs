@@ -17,13 +17,13 @@ pub(crate) struct StreamChannels {
 }
 
 /// The messages from the caller.
-pub struct Input<P> {
+pub(crate) struct Input<P> {
     messages: mpsc::Receiver<Bytes>,
     purpose: PhantomData<fn() -> P>,
 }
 
 /// The messages to the caller. Sending waits for space, so a slow reader applies backpressure.
-pub struct Output<P> {
+pub(crate) struct Output<P> {
     messages: mpsc::Sender<Bytes>,
     purpose: PhantomData<fn(P)>,
 }
@@ -37,7 +37,7 @@ impl<P> Clone for Output<P> {
 /// The receiver of the stream has gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the stream is closed")]
-pub struct Closed;
+pub(crate) struct Closed;
 
 impl StreamChannels {
     /// Returns the handler's channels, and the transport's ends of their input and output.
@@ -61,7 +61,7 @@ impl StreamChannels {
 impl<P: Purpose> Input<P> {
     /// Returns the next message; `None` at the end of the stream, or if the message cannot be
     /// decoded.
-    pub async fn next(&mut self) -> Option<P::ToNode> {
+    pub(crate) async fn next(&mut self) -> Option<P::ToNode> {
         P::ToNode::decode(self.messages.recv().await?).ok()
     }
 }
@@ -69,17 +69,17 @@ impl<P: Purpose> Input<P> {
 impl<P: Purpose> Output<P> {
     /// Creates an output that encodes messages into this channel.
     #[must_use]
-    pub fn new(messages: mpsc::Sender<Bytes>) -> Self {
+    pub(crate) fn new(messages: mpsc::Sender<Bytes>) -> Self {
         Self { messages, purpose: PhantomData }
     }
 
     /// Sends one message, which should not exceed about 100 KiB.
-    pub async fn send(&self, message: &P::FromNode) -> Result<(), Closed> {
+    pub(crate) async fn send(&self, message: &P::FromNode) -> Result<(), Closed> {
         self.messages.send(message.encode_to_vec().into()).await.map_err(|_| Closed)
     }
 
     /// Resolves when the receiver has gone.
-    pub async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         self.messages.closed().await;
     }
 }

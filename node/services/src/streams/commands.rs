@@ -4,6 +4,7 @@ pub(crate) mod convert;
 
 use boss_base::bugs::{self, Bug};
 use boss_client::tunnel::{Incoming, Socket, frame_message};
+use boss_node_runtime::guest::{Io, Open, Output, Query, Record, Spec, Start};
 use boss_proto::{
     commands::{
         COMMAND_EXISTS, COMMAND_FINISHED, COMMAND_NOT_FOUND, MAIN_PROCESS_ID, NOT_RUNNING,
@@ -26,10 +27,7 @@ use super::{
     calls::{self, Call, Slots, failure, guest_failure},
     guest::{record_outcome, trace_process},
 };
-use crate::{
-    agent::sandbox::Sandbox,
-    runtime::guest::{Io, Open, Output, Query, Record, Spec, Start},
-};
+use crate::sandbox::Sandbox;
 
 /// Each reader holds a connection to the monitor, which accepts a limited number.
 static READERS: Slots = Slots::new("command readers", 256);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boss_node_runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start};
 use boss_proto::{
     commands::exec_spec,
     streams::Exec,
@@ -16,7 +17,6 @@ use super::{
     guest::{Error, forward, record_outcome, shorten, skipped_notice, trace_process},
     router::ContainerStream,
 };
-use crate::runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start};
 
 /// The default time for which a detached session is kept.
 const KEEP_SECONDS: u32 = 60 * 60;

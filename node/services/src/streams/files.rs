@@ -4,6 +4,7 @@
 use std::{future::pending, time::Duration};
 
 use boss_client::tunnel::{Frames, Incoming, Socket, frame_bytes, write_message};
+use boss_node_runtime::guest;
 use boss_proto::{
     commands::SANDBOX_ERROR,
     limits::{EXEC_MESSAGE_BYTES_MAX, FILE_OPERATIONS_PER_POD_MAX},
@@ -17,7 +18,7 @@ use super::{
     StreamContext,
     calls::{self, Call, Slots, failure, guest_failure},
 };
-use crate::{agent::sandbox::Sandbox, runtime::guest};
+use crate::sandbox::Sandbox;
 
 /// The largest response that the servers accept.
 const RESPONSE_BYTES_MAX: usize = 2 * EXEC_MESSAGE_BYTES_MAX;

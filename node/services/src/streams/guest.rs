@@ -1,13 +1,14 @@
 //! Shared parts of the streams into a sandbox: their errors, and the forwarding of a guest's output
 //! in size-limited messages.
 
+use boss_node_runtime::guest;
 use boss_proto::{commands, limits::EXEC_MESSAGE_BYTES_MAX, streams::Purpose};
 use boss_trace::Span;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::channels::Output;
-use crate::{agent::sandbox::Sandbox, runtime::guest};
+use crate::sandbox::Sandbox;
 
 /// The maximum length of a guest's message that is shown to the caller.
 const TEXT_CHARS_MAX: usize = 4_096;

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use boss_proto::ids::Uid;
 
-use crate::agent::sandbox_index::{Residence, SandboxIndex};
+use crate::sandbox_index::{Residence, SandboxIndex};
 
 /// Runs `call` unless the pod is or becomes hibernated.
 pub(super) async fn while_awake(index: &SandboxIndex, uid: &Uid, call: impl Future<Output = ()>) {

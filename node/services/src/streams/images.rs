@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use boss_node_images::{
+    Credentials, Error, Image, Images, Progress, ProgressSnapshot, PullPolicy, Reference, Removed,
+};
 use boss_proto::{
     quantity::Bytes,
     streams::Images as Purpose,
@@ -15,10 +18,6 @@ use boss_proto::{
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use super::channels::{Input, Output};
-use crate::agent::registration::images::to_proto;
-use crate::artifacts::{
-    Credentials, Error, Image, Images, Progress, ProgressSnapshot, PullPolicy, Reference, Removed,
-};
 
 /// Frequent enough for a smooth progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -98,7 +97,7 @@ async fn pull(
                 let guard = guard?;
                 // A pull is requested so that later pods need no other machine.
                          images.complete_image(&guard) .await?;
-                return Ok(pull_response(Pulled::Image(to_proto(&guard))));
+                return Ok(pull_response(Pulled::Image(guard.to_proto())));
             }
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
         }
@@ -137,7 +136,7 @@ fn progress_to_proto(progress: ProgressSnapshot) -> v1::PullProgress {
 }
 
 fn list_response(images: &[Image]) -> Response {
-    Response::Images(v1::ImageList { images: images.iter().map(to_proto).collect() })
+    Response::Images(v1::ImageList { images: images.iter().map(Image::to_proto).collect() })
 }
 
 fn removed_response(removed: Removed) -> Response {

@@ -13,8 +13,8 @@ use boss_sandbox::{
 };
 use tokio::sync::watch;
 
-use crate::agent::{
-    sandbox::Sandbox, sandbox_index::PodEntry, status::timestamp, streams::channels::Output,
+use crate::{
+    events::timestamp, sandbox::Sandbox, sandbox_index::PodEntry, streams::channels::Output,
 };
 use gaps::GapTracker;
 
@@ -24,18 +24,18 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One log stream.
-pub struct LogStream {
+pub(crate) struct LogStream {
     /// The request.
-    pub request: v1::LogsRequest,
+    pub(crate) request: v1::LogsRequest,
     /// The pod's entry in the sandbox index.
-    pub entry: watch::Receiver<PodEntry>,
+    pub(crate) entry: watch::Receiver<PodEntry>,
     /// Receives the batches.
-    pub output: Output<Logs>,
+    pub(crate) output: Output<Logs>,
 }
 
 /// The reason why a log stream stops.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     /// The log cannot be read.
     #[error("failed to read the log: {0}")]
     Read(#[from] io::Error),
@@ -46,7 +46,7 @@ pub enum Error {
 
 impl LogStream {
     /// Sends the log.
-    pub async fn run(mut self) -> Result<(), Error> {
+    pub(crate) async fn run(mut self) -> Result<(), Error> {
         let entry = self.entry.borrow_and_update().clone();
         let mut last_sent: Option<SandboxId> = None;
         for (sandbox, mut reader, gaps) in self.open(&entry)? {
@@ -235,11 +235,11 @@ pub(crate) fn to_proto(record: Record, id: &SandboxId) -> v1::LogRecord {
 mod tests {
     use std::sync::Arc;
 
+    use boss_node_runtime::fake::FakeRuntime;
     use prost::Message;
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
     use boss_sandbox::{
         files::LogLimits,
         logs::{

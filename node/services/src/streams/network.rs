@@ -4,43 +4,48 @@
 use std::{io, net::IpAddr};
 
 use boss_client::tunnel::{Incoming, Refusal};
+use boss_node_host::pod_network::Addresses;
 use boss_proto::{ids::Uid, streams::EgressLog, v1};
+use futures_util::future::BoxFuture;
 use prost::Message;
-use tokio::sync::watch;
 
 use super::{
     Error, StreamContext, StreamFuture,
     router::{StreamCall, box_handler, unknown_path},
 };
-use crate::{agent::credentials::Credentials, network::Networks};
 
 const ENTRIES_PER_MESSAGE: usize = 256;
 
-/// The network of this node.
-#[derive(Clone)]
-pub struct NodeNetwork {
-    /// The networks of its pods.
-    pub networks: Networks,
-    pub(crate) credentials: Credentials,
-    /// The node's own address.
-    pub address: watch::Receiver<Option<IpAddr>>,
-}
+/// The pod networks of this node, as far as the calls of the servers need them.
+pub trait PodNetworks: Send + Sync {
+    /// The addresses of a pod that has a network of its own.
+    fn addresses(&self, pod: &Uid) -> Option<Addresses>;
 
-impl NodeNetwork {
-    /// Returns the addresses of a pod, or the node's address if the pod has no network of its own.
-    pub(super) fn pod_addresses(&self, pod: &Uid) -> Vec<IpAddr> {
-        match self.networks.addresses(pod) {
-            Some(addresses) => vec![addresses.v4.into(), addresses.v6.into()],
-            None => Vec::from_iter(*self.address.borrow()),
-        }
-    }
+    /// The address that the other pods share with the node.
+    fn node_address(&self) -> Option<IpAddr>;
+
+    /// Encodes the DNS answers that the pod has received, if any, for its snapshot.
+    fn resolved_names(&self, pod: &Uid) -> Option<io::Result<Vec<u8>>>;
+
+    /// Resolves once the network policies of a claimed pod are in force.
+    fn enforce_claim<'a>(&'a self, pod: &'a Uid) -> BoxFuture<'a, io::Result<()>>;
+
+    /// Resolves once the pod's rules are in force as requested.
+    fn enforce(
+        &self,
+        pod: Uid,
+        request: v1::EnforceNetworkRequest,
+    ) -> BoxFuture<'_, io::Result<()>>;
+
+    /// Reads the pod's egress log.
+    fn egress_log(&self, pod: Uid) -> BoxFuture<'_, io::Result<Vec<v1::EgressLogEntry>>>;
 }
 
 /// Answers `/claims/UID` once the pod's network policies are in force.
 pub(super) async fn confirm_claim(request: Incoming, context: &StreamContext) {
     let Some(network) = &context.network else { return request.refuse(&unknown_path()) };
     let pod = Uid::from(request.path().split('/').nth(2).unwrap_or_default());
-    match network.networks.enforce_claim(&pod).await {
+    match network.enforce_claim(&pod).await {
         Ok(()) => request.confirm(),
         Err(error) => request.refuse(&Refusal::Failed(error.to_string())),
     }
@@ -55,13 +60,7 @@ pub(super) fn enforce(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     Ok(box_handler(async move {
         let _open = channels;
         let Some(network) = network else { return Ok(()) };
-        if request.member_address != 0 {
-            return network.networks.accept_member(&uid, request.member_address).await;
-        }
-        let pod = network.networks.desired(&uid, request.generation).await;
-        network.credentials.sync(&pod).await.map_err(io::Error::other)?;
-        network.networks.update(&uid).await?;
-        network.networks.enforce_groups(&pod).await
+        network.enforce(uid, request).await
     }))
 }
 
@@ -72,7 +71,7 @@ pub(super) fn egress_log(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     let output = call.channels.output::<EgressLog>();
     Ok(box_handler(async move {
         let Some(network) = network else { return Ok::<_, io::Error>(()) };
-        let entries = network.networks.egress_log(uid).await?;
+        let entries = network.egress_log(uid).await?;
         for part in entries.chunks(ENTRIES_PER_MESSAGE) {
             let part = v1::EgressLog { entries: part.to_vec() };
             output.send(&part).await.map_err(io::Error::other)?;

@@ -40,22 +40,22 @@ pub(super) enum NotReached {
 }
 
 /// Returns the purposes to announce in `Hello`.
-pub(in crate::agent) fn purposes() -> Vec<String> {
+pub(crate) fn purposes() -> Vec<String> {
     vec![Tunnel::NAME.to_owned()]
 }
 
 /// The connections that were requested in one session. They end with it.
-pub(in crate::agent) struct Connections {
-    pub(in crate::agent) context: StreamContext,
-    pub(in crate::agent) outbound: mpsc::Sender<v1::FromNode>,
-    pub(in crate::agent) open: BTreeMap<u64, (CancellationToken, DropGuard)>,
+pub(crate) struct Connections {
+    pub(crate) context: StreamContext,
+    pub(crate) outbound: mpsc::Sender<v1::FromNode>,
+    pub(crate) open: BTreeMap<u64, (CancellationToken, DropGuard)>,
     /// Cancelled if the session's address only leads to other servers, to which it must then move.
-    pub(in crate::agent) misrouted: CancellationToken,
+    pub(crate) misrouted: CancellationToken,
 }
 
 impl Connections {
     /// Dials a connection and serves it. Never blocks, since the session must keep running.
-    pub(in crate::agent) fn dial(&mut self, open: v1::OpenStream) {
+    pub(crate) fn dial(&mut self, open: v1::OpenStream) {
         let stream_id = open.stream_id;
         let outbound = self.outbound.clone();
         let reject = move |error| {
@@ -83,7 +83,7 @@ impl Connections {
     }
 
     /// Closes a connection that the server no longer needs.
-    pub(in crate::agent) fn close(&mut self, id: u64) {
+    pub(crate) fn close(&mut self, id: u64) {
         self.open.remove(&id);
     }
 }

@@ -3,12 +3,10 @@
 use std::{net::SocketAddr, time::Duration};
 
 use boss_client::tunnel::{Incoming, Refusal, Target};
+use boss_node_runtime::guest::{Connection, DialError};
 
 use super::{StreamContext, executions_latest_first, router::unknown_path};
-use crate::{
-    agent::{activity::BusyGuard, sandbox_index::SandboxIndex},
-    runtime::guest::{Connection, DialError},
-};
+use crate::{activity::BusyGuard, sandbox_index::SandboxIndex};
 
 /// The timeout for a process on the same machine to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +37,10 @@ async fn connect_to_pod(
     let connected = connect(&context.index, target.clone()).await;
     if target.address.is_none() && matches!(connected, Err(Refusal::PortClosed)) {
         let pod = target.pod_uid.as_str().into();
-        let addresses = context.network.as_ref().map(|network| network.pod_addresses(&pod));
+        let addresses = context.network.as_ref().map(|network| match network.addresses(&pod) {
+            Some(addresses) => vec![addresses.v4.into(), addresses.v6.into()],
+            None => Vec::from_iter(network.node_address()),
+        });
         for address in addresses.unwrap_or_default() {
             let target = Target { address: Some(address), ..target.clone() };
             if let Ok(connected) = connect(&context.index, target).await {

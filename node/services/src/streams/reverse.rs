@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{StreamContext, hibernation::while_awake, router::unknown_path};
-use crate::agent::{reverse_ports::Lease, sandbox_index::SandboxIndex};
+use crate::{reverse_ports::Lease, sandbox_index::SandboxIndex};
 
 /// The interval at which a failed listener is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -31,7 +31,7 @@ use super::{
     network, ports, profile, records, reverse, tunnel, udp,
     usage::UsageStream,
 };
-use crate::agent::{builds::Builds, sandbox::Sandbox, snapshots};
+use crate::{builds::Builds, sandbox::Sandbox, snapshots};
 
 /// The routes of the calls that need the pod's processes or files.
 const ROUTES_INTO_SANDBOX: [&str; 8] = [

@@ -20,7 +20,7 @@ pub(super) async fn serve(request: Incoming, context: &StreamContext) {
     let target = request.path().strip_prefix("/udp/").and_then(|target| target.split_once('/'));
     let target = target.and_then(|(pod, port)| Some((Uid::from(pod), port.parse().ok()?)));
     let Some((pod, port)) = target else { return request.refuse(&unknown_path()) };
-    let current = || Some(context.network.as_ref()?.networks.addresses(&pod)?.v4);
+    let current = || Some(context.network.as_ref()?.addresses(&pod)?.v4);
     let Some(address) = current() else {
         return request.refuse(&Refusal::Failed("the pod has no address of its own".to_owned()));
     };

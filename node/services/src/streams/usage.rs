@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use boss_node_runtime::guest::Usage;
 use boss_proto::{streams::Usage as UsagePurpose, v1};
 use boss_sandbox::SandboxId;
 use futures_util::{StreamExt, stream};
@@ -14,12 +15,9 @@ use tokio::time::Instant;
 
 use super::channels::Output;
 use crate::{
-    agent::{
-        metrics::{disk, interfaces::Interfaces, machine, rates},
-        sandbox::Sandbox,
-        sandbox_index::SandboxIndex,
-    },
-    runtime::guest::Usage,
+    metrics::{disk, interfaces::Interfaces, machine, rates},
+    sandbox::Sandbox,
+    sandbox_index::SandboxIndex,
 };
 
 /// The shortest time over which CPU is averaged.
@@ -252,8 +250,9 @@ fn rate(before: &Sample, after: &Sample) -> (v1::Usage, Duration) {
 
 #[cfg(test)]
 mod tests {
+    use boss_node_runtime::fake::FakeRuntime;
+
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
 
     fn container(name: &str, attempt: u32) -> Container {
         let id = SandboxId { uid: "u".to_owned(), attempt };

@@ -20,6 +20,7 @@ use boss_client::{
     Client, DeleteOptions, Error as ClientError, Query,
     watch::{EventKind, Item},
 };
+use boss_node_host::volumes::{ClaimStore, Volumes, claim_uid};
 use boss_proto::{
     claims::{pending_restore, reclaim},
     ids::{NodeName, Uid},
@@ -33,11 +34,8 @@ use boss_proto::{
 };
 
 use crate::{
-    agent::{
-        status::events::Events,
-        storage_snapshots::{self, StorageSnapshots},
-    },
-    volumes::{ClaimStore, Volumes, claim_uid},
+    events::Events,
+    storage_snapshots::{self, StorageSnapshots},
 };
 
 /// The initial delay before a deleted claim is checked again. It doubles up to the maximum, since
@@ -49,13 +47,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct NodeClaims {
     /// The API client.
-    pub client: Client,
+    pub(crate) client: Client,
     /// The name of this node.
-    pub node: NodeName,
+    pub(crate) node: NodeName,
     /// The volume store on disk.
     pub volumes: Volumes,
     /// How long released files stay in the trash.
-    pub trash_retention: Duration,
+    pub(crate) trash_retention: Duration,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// Owns the background tasks.
@@ -63,14 +61,15 @@ pub struct NodeClaims {
     /// Restores the files of claims.
     pub snapshots: StorageSnapshots,
     /// Reports failed restores; unset in an agent without events.
-    pub(in crate::agent) events: Arc<OnceLock<Events>>,
+    pub events: Arc<OnceLock<Events>>,
     /// The claims for which a task is restoring the files.
     pub(super) restoring: Arc<Mutex<BTreeSet<Uid>>>,
 }
 
 /// An error about a claim or its volume.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
     #[error("PersistentVolumeClaim {0} does not exist: create it again")]
     NoClaim(String),
     #[error(
@@ -160,7 +159,7 @@ impl NodeClaims {
 
     /// Spawns the task that watches the claims and empties the trash, until the agent's tasks are
     /// cancelled.
-    pub(crate) fn start(&self) {
+    pub fn start(&self) {
         self.snapshots.start_reviews();
         let claims = self.clone();
         let token = self.tasks.token();

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use boss_node_host::volumes::{Content, File, Files, Medium};
 use boss_proto::{
     ids::Uid,
     kind::Kind,
@@ -11,12 +12,9 @@ use boss_proto::{
 use bytes::Bytes;
 
 use crate::{
-    agent::{
-        config_error::ConfigError,
-        intent::{self, Node},
-        objects::{self, FetchedObjects, Reference, Start},
-    },
-    volumes::{Content, File, Files, Medium},
+    config_error::ConfigError,
+    intent::{self, Node},
+    objects::{self, FetchedObjects, Reference, Start},
 };
 
 /// The default file mode, as in Kubernetes.

@@ -5,14 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_node_host::volumes::{Content, Medium};
 use boss_proto::{
     intent::MountPropagation,
     v1::{Container, VolumeMount},
 };
 use boss_sandbox::{container::Mount, variables};
 
-use crate::agent::config_error::ConfigError;
-use crate::volumes::{Content, Medium};
+use crate::config_error::ConfigError;
 
 /// A volume that has been created.
 pub(super) struct PreparedVolume {

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Query};
+use boss_node_host::volumes::Volumes;
 use boss_proto::{
     ids::{NodeName, Uid},
     kind::Kind,
@@ -14,8 +15,7 @@ use boss_proto::{
 };
 
 use super::PodVolumes;
-use crate::agent::status::events::{Events, Severity};
-use crate::volumes::Volumes;
+use crate::events::{Events, Severity};
 
 /// The minimum interval between checks. It is stretched so that measuring takes at most one
 /// hundredth of the time.
@@ -23,18 +23,24 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_FACTOR: u32 = 100;
 
 /// The task that measures claims and records the events.
-pub(crate) struct ClaimSizeMonitor {
-    pub(crate) client: Client,
-    pub(crate) node: NodeName,
-    pub(crate) pods: PodVolumes,
-    pub(crate) volumes: Volumes,
-    pub(crate) events: Events,
-    pub(crate) tasks: Tasks,
+pub struct ClaimSizeMonitor {
+    /// A client with the node's identity.
+    pub client: Client,
+    /// The name of this node.
+    pub node: NodeName,
+    /// Knows which pods use each claim.
+    pub pods: PodVolumes,
+    /// Holds the claims' files.
+    pub volumes: Volumes,
+    /// Records the warnings.
+    pub events: Events,
+    /// Owns the monitor.
+    pub tasks: Tasks,
 }
 
 impl ClaimSizeMonitor {
     /// Spawns the task, which runs until the agent's tasks are cancelled.
-    pub(crate) fn watch(self) {
+    pub fn watch(self) {
         let token = self.tasks.token();
         let tasks = self.tasks.clone();
         tasks.spawn("claim size monitor", OnExit::Log, async move {

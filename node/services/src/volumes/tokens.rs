@@ -17,7 +17,7 @@ use boss_proto::{
     },
 };
 
-use crate::agent::{config_error::ConfigError, objects::Start};
+use crate::{config_error::ConfigError, objects::Start};
 
 const EXPIRATION_SECONDS_DEFAULT: u32 = 3_600;
 

@@ -20,17 +20,17 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 /// The task that renews the node's certificate.
-pub struct Renewal {
+pub(crate) struct Renewal {
     /// The API client, which uses the credentials in `files`.
-    pub client: Client,
+    pub(crate) client: Client,
     /// The certificate, key and CA files.
-    pub files: Files,
+    pub(crate) files: Files,
     /// The name of this node.
-    pub node: NodeName,
+    pub(crate) node: NodeName,
     /// The clock.
-    pub clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     /// Runs the blocking file operations.
-    pub tasks: Tasks,
+    pub(crate) tasks: Tasks,
 }
 
 /// A failed renewal. It is retried at the next poll.
@@ -48,7 +48,7 @@ enum Error {
 
 impl Renewal {
     /// Spawns the renewal task, which polls until the agent's tasks are cancelled.
-    pub fn start(self) {
+    pub(crate) fn start(self) {
         let tasks = self.tasks.clone();
         let token = self.tasks.token();
         tasks.spawn("certificate renewal", OnExit::Log, async move {

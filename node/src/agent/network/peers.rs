@@ -10,6 +10,7 @@ use std::{
 
 use boss_base::{clock::Clock, tasks::Tasks};
 use boss_client::{Client, Informer, Query};
+use boss_node_network::Networks;
 use boss_proto::{
     object::Resource,
     v1::{
@@ -19,8 +20,6 @@ use boss_proto::{
 };
 use prost::Message;
 use tokio::sync::watch;
-
-use crate::network::Networks;
 
 /// How often the age of the WireGuard key is checked.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,6 +9,7 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::{Client, Session};
+use boss_node_network::Networks;
 use boss_proto::{
     ids::NodeName,
     v1::{NetworkRulesUpdate, WatchNetworkRulesRequest, network_rules_client::NetworkRulesClient},
@@ -16,7 +17,6 @@ use boss_proto::{
 use tonic::{Code, Status, Streaming, body::Body, client::GrpcService};
 
 use super::peers::Peers;
-use crate::network::Networks;
 
 const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 /// Kept short because new pods wait for the stream.

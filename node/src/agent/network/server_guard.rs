@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Endpoint};
+use boss_node_network::{Networks, Servers};
 use boss_proto::v1::Member;
 use tokio::sync::watch;
-
-use crate::network::{Networks, Servers};
 
 /// Spawns a task that updates the blocked addresses whenever the servers change.
 pub(crate) fn start(

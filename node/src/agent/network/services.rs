@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Endpoint, Informer, Query};
+use boss_node_network::Networks;
 use boss_proto::{object::Resource, v1::Service};
 use tokio::{net::lookup_host, sync::watch};
 
-use crate::{agent::NodeClaimed, network::Networks};
+use crate::agent::NodeClaimed;
 
 pub(in crate::agent) fn start(
     client: &Client,

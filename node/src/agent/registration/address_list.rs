@@ -12,7 +12,7 @@ const DRIFT_DIVISOR: usize = 8;
 
 /// Limits the writes of a long list, for which the servers also follow the statuses of the pods.
 #[derive(Debug, Default)]
-pub struct AddressList {
+pub(crate) struct AddressList {
     expires_at: Duration,
 }
 

@@ -6,16 +6,16 @@ use boss_proto::v1;
 /// Distinguishes an agent from others with the same certificate: its state directory and the boot
 /// of its machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AgentIdentity {
+pub(crate) struct AgentIdentity {
     /// The id of the state directory.
-    pub state_id: String,
+    pub(crate) state_id: String,
     /// The boot id of the machine.
-    pub boot_id: String,
+    pub(crate) boot_id: String,
 }
 
 /// The state of the claim in a Node object, from one agent's point of view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClaimStatus {
+pub(crate) enum ClaimStatus {
     /// This agent holds the claim.
     Held,
     /// A claim with this number can be made, provided that the object does not change meanwhile.
@@ -27,7 +27,11 @@ pub enum ClaimStatus {
 /// Compares the object with the claim that this process holds, if any. An agent whose lease is
 /// still valid can only be replaced by the next agent with the same state directory and boot id.
 #[must_use]
-pub fn evaluate(node: &v1::Node, identity: &AgentIdentity, held_claim: Option<u64>) -> ClaimStatus {
+pub(crate) fn evaluate(
+    node: &v1::Node,
+    identity: &AgentIdentity,
+    held_claim: Option<u64>,
+) -> ClaimStatus {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let Some(info) = info.filter(|info| info.claim > 0) else { return ClaimStatus::Free(1) };
     let is_same_identity = info.state_id == identity.state_id && info.boot_id == identity.boot_id;
@@ -48,7 +52,7 @@ pub fn evaluate(node: &v1::Node, identity: &AgentIdentity, held_claim: Option<u6
 /// claim may be from another boot, another disk or a deleted Node, so its number means nothing. If
 /// a second agent does run, the new claim ends it.
 #[must_use]
-pub fn evaluate_after_restore(
+pub(crate) fn evaluate_after_restore(
     node: &v1::Node,
     identity: &AgentIdentity,
     held_claim: u64,
@@ -65,7 +69,7 @@ pub fn evaluate_after_restore(
 /// Whether the node's last agent used this state directory in this boot of the machine. If so, no
 /// state was lost: a sandbox that is not in the directory was never started.
 #[must_use]
-pub fn is_direct_successor(node: &v1::Node, identity: &AgentIdentity) -> bool {
+pub(crate) fn is_direct_successor(node: &v1::Node, identity: &AgentIdentity) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| {
         info.claim > 0 && info.state_id == identity.state_id && info.boot_id == identity.boot_id

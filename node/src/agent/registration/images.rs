@@ -1,28 +1,13 @@
 //! Builds what the Node status says about images. Pure: no I/O.
 
-use boss_proto::{
-    quantity::Bytes,
-    v1::{Condition, NodeImage},
-};
+use boss_node_images::Image;
+use boss_proto::v1::{Condition, NodeImage};
 use prost::Message;
-
-use crate::artifacts::Image;
 
 /// Every scheduler reads the Node object; more images would bloat it with ones that few pods use.
 const IMAGES_MAX: usize = 50;
 const NAMES_MAX: usize = 5;
 const BYTES_MAX: usize = 24 * 1024;
-
-/// Converts an image to its API form.
-#[must_use]
-pub(crate) fn to_proto(image: &Image) -> NodeImage {
-    NodeImage {
-        names: image.names.clone(),
-        digest: image.digest.to_string(),
-        size: Bytes(image.size_bytes).to_string(),
-        imported: image.is_imported,
-    }
-}
 
 /// Selects the images to report from a list that starts with the most recently used. The result is
 /// sorted by digest, so that merely using an image does not change the status.
@@ -63,7 +48,7 @@ pub(super) fn write_condition(
 
 /// Converts an image and truncates its names. Tags come before digests, since pods mostly use tags.
 fn to_proto_truncated(image: &Image) -> NodeImage {
-    let mut image = to_proto(image);
+    let mut image = image.to_proto();
     image.names.sort_by_key(|name| name.contains('@'));
     image.names.truncate(NAMES_MAX);
     image
@@ -71,8 +56,9 @@ fn to_proto_truncated(image: &Image) -> NodeImage {
 
 #[cfg(test)]
 mod tests {
+    use boss_node_images::ImageConfig;
+
     use super::*;
-    use crate::artifacts::ImageConfig;
 
     fn image(number: usize) -> Image {
         let name = |tag: usize| format!("docker.io/library/{}:{tag}", "a".repeat(100));

@@ -4,9 +4,9 @@ use std::{net::IpAddr, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Endpoint};
+use boss_node_host::machine;
+use boss_node_network::uplink_address;
 use tokio::sync::watch;
-
-use crate::{host, network};
 
 /// Polls, because there is no notification when a name starts to resolve.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ pub(crate) async fn follow(
     tasks: &Tasks,
 ) -> watch::Receiver<Option<IpAddr>> {
     if let Some(address) = configured {
-        if !network::is_local_address(address) {
+        if !boss_node_network::is_local_address(address) {
             tracing::warn!(%address, "network.node_ip is not an address of this machine, which is only correct behind NAT");
         }
         return watch::channel(configured).1;
@@ -37,7 +37,9 @@ pub(crate) async fn follow(
             tokio::time::sleep(CHECK_INTERVAL).await;
             let current = *sender.borrow();
             // A loopback address may be replaced once the servers' advertised addresses are known.
-            if current.is_some_and(|ip| !ip.is_loopback() && network::is_local_address(ip)) {
+            if current
+                .is_some_and(|ip| !ip.is_loopback() && boss_node_network::is_local_address(ip))
+            {
                 continue;
             }
             if let Some(address) =
@@ -69,7 +71,11 @@ async fn wait_for_address(client: &Client, tasks: &Tasks) -> IpAddr {
 
 async fn find(client: &Client, tasks: &Tasks) -> Option<IpAddr> {
     let servers = client.servers();
-    let find =
-        move || host::node_address(&servers.iter().map(Endpoint::as_str).collect::<Vec<_>>());
+    let find = move || {
+        machine::node_address(
+            &servers.iter().map(Endpoint::as_str).collect::<Vec<_>>(),
+            uplink_address,
+        )
+    };
     tasks.run_blocking("node address", find).await.ok().flatten()
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use boss_node::runtime::{
+use boss_node_runtime::{
     Runtime,
     guest::{Attached, Guest, Input, Io, Open, Outcome, Output, Record, Spec},
 };

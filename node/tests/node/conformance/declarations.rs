@@ -1,6 +1,6 @@
 //! Checks that declared features are covered by the suite and that undeclared ones are rejected.
 
-use boss_node::runtime::{
+use boss_node_runtime::{
     Runtime,
     guest::{Open, Outcome, Spec, TerminalSize},
     registry,

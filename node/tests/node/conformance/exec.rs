@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_node::runtime::{
+use boss_node_runtime::{
     Runtime, SandboxStore,
     guest::{Error, Input, Open, Outcome, Spec, StartError},
     registry,

@@ -1,7 +1,7 @@
 //! File operations that the agent forwards to a sandbox.
 
 use boss_client::tunnel::frame_message;
-use boss_node::runtime::guest::{Connection, Guest};
+use boss_node_runtime::guest::{Connection, Guest};
 use boss_proto::{
     commands::FILE_NOT_FOUND,
     v1::{

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use boss_node::runtime::{
+use boss_node_runtime::{
     Runtime,
     guest::{Error, Guest, Place, Totals},
 };

@@ -8,10 +8,8 @@ use std::{
     time::Duration,
 };
 
-use boss_node::{
-    agent::engine::resources::PodResources,
-    runtime::{Runtime, fake::FakeRuntime, monitored::Monitored, registry::Options},
-};
+use boss_node_engine::PodResources;
+use boss_node_runtime::{Runtime, fake::FakeRuntime, monitored::Monitored, registry::Options};
 use boss_sandbox::{
     SandboxId, Spec, Values,
     files::{ExitKind, Running},

@@ -1,7 +1,7 @@
 //! The init: the parent of all programs of a sandbox, and the main process if it has no program.
 
 use boss_client::sandbox::IDLE_COMMAND;
-use boss_node::runtime::{Runtime, guest::Outcome};
+use boss_node_runtime::{Runtime, guest::Outcome};
 use boss_sandbox::files::ExitKind;
 use futures_util::future::join_all;
 

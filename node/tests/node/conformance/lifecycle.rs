@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_node::runtime::{Error, Runtime, Status, registry};
+use boss_node_runtime::{Error, Runtime, Status, registry};
 use boss_proto::intent::Reason;
 use boss_sandbox::{SandboxId, Values, files::ExitKind};
 

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use boss_node::runtime::SandboxStore;
+use boss_node_runtime::SandboxStore;
 use boss_sandbox::{
     cgroup::{self, Controller, Layout},
     files::{self, ExitKind, Plan},

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use boss_node::runtime::{Runtime, SandboxStore, Status};
+use boss_node_runtime::{Runtime, SandboxStore, Status};
 use boss_sandbox::{Spec, Values, files};
 use serde_json::{Map, Value, json};
 

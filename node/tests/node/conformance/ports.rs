@@ -2,7 +2,7 @@
 
 use std::{net::TcpListener, time::Duration};
 
-use boss_node::runtime::{
+use boss_node_runtime::{
     Runtime,
     guest::{Connection, DialError, Guest},
 };

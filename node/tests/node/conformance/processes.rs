@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_node::runtime::guest::{Control, Guest, Input, Open, Outcome, Query, Start};
+use boss_node_runtime::guest::{Control, Guest, Input, Open, Outcome, Query, Start};
 use boss_proto::commands::MAIN_PROCESS_ID;
 use tokio::sync::Notify;
 

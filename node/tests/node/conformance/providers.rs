@@ -8,7 +8,7 @@ mod remote;
 mod vm;
 mod wasm;
 
-use boss_node::runtime::registry;
+use boss_node_runtime::registry;
 
 /// The providers that have a module here, in alphabetical order.
 const PROVIDERS: &[&str] =

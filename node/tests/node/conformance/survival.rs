@@ -2,7 +2,7 @@
 
 use std::{os::unix::process::ExitStatusExt, process::Stdio};
 
-use boss_node::runtime::{Runtime, SandboxStore, Status};
+use boss_node_runtime::{Runtime, SandboxStore, Status};
 use boss_sandbox::{
     files::{self, ExitKind, State},
     proc_stat::ProcStat,

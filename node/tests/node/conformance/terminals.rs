@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_node::runtime::guest::{Error, Input, Open, Outcome, Spec, Start, TerminalSize};
+use boss_node_runtime::guest::{Error, Input, Open, Outcome, Spec, Start, TerminalSize};
 
 use super::{
     Fixture, GRACE,

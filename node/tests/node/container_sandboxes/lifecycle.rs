@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_base::proc_stat::ProcStat;
-use boss_node::runtime::Status;
+use boss_node_runtime::Status;
 use boss_sandbox::files::{self, Plan};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! PID 1 of a container, which is either the Boss init or the program itself.
 
-use boss_node::runtime::Status;
+use boss_node_runtime::Status;
 
 use boss_sandbox::control::{Connection, Request};
 

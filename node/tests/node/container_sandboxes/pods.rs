@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use boss_node::runtime::guest::DialError;
+use boss_node_runtime::guest::DialError;
 use boss_sandbox::container::Network;
 
 use super::*;

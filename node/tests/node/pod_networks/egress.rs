@@ -1,7 +1,7 @@
 //! Egress rules. The tests connect only to their own servers; metadata service addresses are only
 //! looked up in the ruleset.
 
-use boss_node::network::Servers;
+use boss_node_network::Servers;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Host ports that are forwarded to pods.
 
-use boss_node::runtime::Error;
+use boss_node_runtime::Error;
 use boss_sandbox::container::Port;
 
 use super::*;

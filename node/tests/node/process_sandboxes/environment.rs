@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use boss_node::runtime::Error;
+use boss_node_runtime::Error;
 use boss_proto::intent::Reason;
 use boss_sandbox::spec::Rlimit;
 

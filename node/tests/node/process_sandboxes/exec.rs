@@ -1,6 +1,6 @@
 //! Additional programs that run in a sandbox through exec.
 
-use boss_node::runtime::guest::{self, Open, Outcome, StartError};
+use boss_node_runtime::guest::{self, Open, Outcome, StartError};
 
 use super::*;
 use crate::conformance::caller::{Caller, run as run_command, shell};

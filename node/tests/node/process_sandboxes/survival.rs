@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use boss_node::runtime::monitored::{Settings, kill_orphans};
+use boss_node_runtime::monitored::{Settings, kill_orphans};
 use boss_sandbox::launcher::{self, Launcher};
 
 use super::*;

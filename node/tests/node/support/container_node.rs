@@ -3,7 +3,8 @@
 
 use std::{fs, io::Cursor, path::Path};
 
-use boss_node::{agent::engine::resources::PodResources, network::Networks};
+use boss_node_engine::PodResources;
+use boss_node_network::Networks;
 use boss_sandbox::{Spec, Workload, container::Container};
 use tar::{Builder, EntryType, Header};
 

@@ -4,14 +4,12 @@
 use std::{net::IpAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
 
 use boss_base::{clock::SystemClock, tasks::Tasks};
-use boss_node::{
-    agent::engine::resources::PodResources,
-    artifacts::{self, Images},
-    runtime::{
-        Error, Record, Runtime,
-        monitored::{Monitored, Settings},
-        registry::{self, Options},
-    },
+use boss_node_engine::PodResources;
+use boss_node_images::Images;
+use boss_node_runtime::{
+    Error, Record, Runtime,
+    monitored::{Monitored, Settings},
+    registry::{self, Options},
 };
 use boss_proto::ids::Uid;
 use boss_sandbox::{SandboxId, Spec, files::Exit, logs::reader::LogReader};
@@ -35,10 +33,10 @@ pub(crate) fn runtime(name: &str, options: &Options, settings: Settings) -> Moni
 
 /// The image store below `root`.
 pub(crate) fn images(root: &Path) -> Images {
-    let settings = artifacts::Settings {
+    let settings = boss_node_images::Settings {
         ledger: Default::default(),
         dir: root.join("images"),
-        options: artifacts::Options::default(),
+        options: boss_node_images::Options::default(),
         tasks: Tasks::new(),
         clock: Arc::new(SystemClock),
     };

@@ -2,11 +2,8 @@
 
 use std::path::Path;
 
-use boss_node::{
-    agent::engine::resources::PodResources,
-    config,
-    runtime::{monitored::Settings, registry::Options},
-};
+use boss_node_engine::PodResources;
+use boss_node_runtime::{config, monitored::Settings, registry::Options};
 use boss_sandbox::{Spec, User};
 
 pub(crate) use crate::support::sandboxes::spec;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use boss_base::clock::SystemClock;
-use boss_node::runtime::monitored::{EndedLogs, Settings};
+use boss_node_runtime::monitored::{EndedLogs, Settings};
 use boss_sandbox::{
     SandboxId, Spec,
     cgroup::Layout,

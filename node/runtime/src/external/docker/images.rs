@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
+use boss_guest::pack::{Owners, Pack};
 use boss_sandbox::container::{RootFs, external::Root};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::json;
 
 use super::{super::short_hash, api::Api};
-use crate::artifacts;
 
 /// The label of an image that names its top layer in the store.
 const LAYER_LABEL: &str = "dev.boss.layer";
@@ -37,7 +37,7 @@ pub(super) async fn import(api: Api<'_>, root_fs: &RootFs, root: &Root) -> io::R
     let change = escape(format!("LABEL {LAYER_LABEL}={}", label(layer)).as_bytes());
     let path = format!("/images/create?fromSrc=-&repo={name}&changes={change}");
     Api { timeout: COPY_TIMEOUT, ..api }
-        .upload(&path, artifacts::tar_directory(&root.path())?)
+        .upload(&path, Pack::open(&root.path(), Owners::Host)?)
         .await?;
     Ok(name)
 }

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::monitor::Monitor;
-use crate::runtime::guest::{Error, Place, Totals};
+use crate::guest::{Error, Place, Totals};
 
 /// The capacity of a pipe.
 const READ_BYTES: usize = 64 * 1024;
@@ -63,9 +63,7 @@ impl Copier<'_> {
         let running = match self.monitor.query_main_process().await {
             Ok(running) => Some(running),
             Err(Error::NotRunning) if self.monitor.has_ended() => None,
-            Err(Error::NotRunning) if crate::runtime::monitored::is_imported(&self.monitor.dir) => {
-                None
-            }
+            Err(Error::NotRunning) if crate::monitored::is_imported(&self.monitor.dir) => None,
             Err(Error::NotRunning) => return Err(Error::NotStarted),
             Err(error) => return Err(error),
         };

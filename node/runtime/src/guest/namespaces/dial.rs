@@ -24,7 +24,7 @@ use tokio::{
 
 use self::namespace::Namespace;
 use super::monitor::Monitor;
-use crate::runtime::guest::{Connection, DialError};
+use crate::guest::{Connection, DialError};
 
 /// Starts the thread on first use. It belongs to no task group, because preStop hooks need it after the agent's tasks have stopped.
 /// Each request has a waiting caller, which bounds the queue.
@@ -100,7 +100,7 @@ pub(super) async fn listen(
 }
 
 /// Listens in the network namespace at `path`, which needs no process.
-pub(crate) async fn listen_in(path: &Path, port: u16) -> io::Result<Listener> {
+pub async fn listen_in(path: &Path, port: u16) -> io::Result<Listener> {
     let namespace = Arc::new(NetworkNamespace::open(path)?);
     bind(TcpSocket::from_std_stream(socket_in(&namespace, AddressFamily::INET).await?), port)
 }

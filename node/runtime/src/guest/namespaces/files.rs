@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::{io::AsyncWriteExt, net::UnixStream};
 
 use super::copy::Copier;
-use crate::runtime::guest::{Connection, Error};
+use crate::guest::{Connection, Error};
 
 /// Starts the helper and sends it the request. The helper cleans up and exits when the connection
 /// is closed.

@@ -29,7 +29,7 @@ use super::{
     process::{Sink, write_frame},
     stored::{self, StoredCommand},
 };
-use crate::runtime::guest::{Error, Input, Io, Open, Outcome, Spec, Start};
+use crate::guest::{Error, Input, Io, Open, Outcome, Spec, Start};
 
 pub(super) async fn open(
     monitor: &Monitor,

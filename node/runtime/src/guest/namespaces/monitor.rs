@@ -9,7 +9,7 @@ use boss_sandbox::{
     files::{self, Exit, ExitRecord, Running, State},
 };
 
-use crate::runtime::guest::Error;
+use crate::guest::Error;
 
 /// A monitor responds from memory, so one that takes longer is hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

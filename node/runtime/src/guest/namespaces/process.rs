@@ -30,7 +30,7 @@ use super::{
     replay::replay,
     stored::{self, StoredCommand},
 };
-use crate::runtime::guest::{Control, Error, Input, Io, Open, Outcome, Output, Query, Record};
+use crate::guest::{Control, Error, Input, Io, Open, Outcome, Output, Query, Record};
 
 const READ_BYTES: usize = 64 * 1024;
 

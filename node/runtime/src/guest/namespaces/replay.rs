@@ -8,7 +8,7 @@ use boss_sandbox::{
 };
 
 use super::{monitor::Monitor, process::Sink};
-use crate::runtime::guest::{Error, Outcome};
+use crate::guest::{Error, Outcome};
 
 pub(super) async fn replay(
     monitor: &Monitor,

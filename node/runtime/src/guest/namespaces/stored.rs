@@ -9,7 +9,7 @@ use boss_sandbox::{
 };
 
 use super::{monitor::Monitor, process::Sink};
-use crate::runtime::guest::{Attached, Error, Open, Outcome, Record, Refusal};
+use crate::guest::{Attached, Error, Open, Outcome, Record, Refusal};
 
 /// The polling interval for a running command whose monitor does not respond.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

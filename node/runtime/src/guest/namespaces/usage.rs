@@ -8,7 +8,7 @@ use boss_sandbox::{
 };
 
 use super::monitor::Monitor;
-use crate::runtime::guest::{Error, Usage};
+use crate::guest::{Error, Usage};
 
 pub(super) async fn read(monitor: &Monitor) -> Result<Usage, Error> {
     let main = monitor.main_process().await?;

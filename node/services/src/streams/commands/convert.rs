@@ -11,7 +11,7 @@ use boss_sandbox::{
     process::TerminalSize,
 };
 
-use crate::agent::{status::timestamp, streams::guest};
+use crate::{events::timestamp, streams::guest};
 
 /// The offset that a shell adds to a signal number to form an exit code.
 const SIGNAL_BASE: i32 = 128;

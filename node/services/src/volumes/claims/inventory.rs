@@ -3,16 +3,14 @@
 
 use std::{io, time::Duration};
 
+use boss_node_host::volumes::{Volumes, snapshots::State};
 use boss_proto::{
     recovery::{InventoryItem, PodRecord, Upload, VolumeRecord},
     streams::Inventory,
 };
 
 use super::NodeClaims;
-use crate::{
-    agent::streams::channels::{Closed, Output},
-    volumes::{Volumes, snapshots::State},
-};
+use crate::streams::channels::{Closed, Output};
 
 /// The interval between removals of expired pod records.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);

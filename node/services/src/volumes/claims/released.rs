@@ -3,6 +3,10 @@
 
 use std::{collections::BTreeMap, io, time::Duration};
 
+use boss_node_host::{
+    disk::{Item, Owner, Scope, Store},
+    volumes::{ClaimStore, Entry, Record, claim_uid},
+};
 use boss_proto::{
     disk::DataKind,
     ids::Uid,
@@ -17,11 +21,7 @@ use futures_util::future::BoxFuture;
 use pbjson_types::Timestamp;
 
 use super::{Error, NodeClaims, parse_claim};
-use crate::{
-    agent::streams::channels::{Closed, Output},
-    disk::{Item, Owner, Scope, Store},
-    volumes::{ClaimStore, Entry, Record, claim_uid},
-};
+use crate::streams::channels::{Closed, Output};
 
 /// The bounds of the interval between checks for expired volumes. The interval is derived from the
 /// retention period.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use boss_base::{backoff::Backoff, tasks::OnExit};
+use boss_node_host::volumes::claim_uid;
 use boss_proto::{
     claims::{Reclaim, RestoreReason, pending_restore, policy},
     ids::Uid,
@@ -14,10 +15,7 @@ use boss_proto::{
 };
 
 use super::{Error, NodeClaims};
-use crate::{
-    agent::{status::events::Severity, storage_snapshots::CLAIM_ROOT},
-    volumes::claim_uid,
-};
+use crate::{events::Severity, storage_snapshots::CLAIM_ROOT};
 
 const BACKOFF_INITIAL: Duration = Duration::from_millis(500);
 /// A failed restore may have fetched much data, so it is not repeated often.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use boss_node_host::volumes::{File, Medium};
 use bytes::Bytes;
 
 use super::*;
-use crate::volumes::{File, Medium};
 
 fn prepared_volumes() -> Vec<PreparedVolume> {
     let file = File { bytes: Bytes::new(), mode: 0o644 };

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use boss_node::config::Docker;
+use boss_node_runtime::config::Docker;
 use boss_sandbox::proc_stat;
 use rustix::process::{Pid, Signal, kill_process};
 

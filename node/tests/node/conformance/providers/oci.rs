@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use boss_node::config::OciRuntime;
+use boss_node_runtime::config::OciRuntime;
 
 use super::super::*;
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use boss_client::{Client, Config, Credentials, Source};
-use boss_node::config::Remote;
+use boss_node_runtime::config::Remote;
 use boss_proto::{object::Resource, references::REMOTE_SECRET, v1};
 
 use super::super::*;

@@ -1,6 +1,6 @@
 //! The providers `microvm` and `vm`, on QEMU.
 
-use boss_node::config::Vm;
+use boss_node_runtime::config::Vm;
 use boss_sandbox::Workload;
 use boss_vm::{hardware::Accelerator, kernel::Kernel};
 

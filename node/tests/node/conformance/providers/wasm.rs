@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use boss_node::{config::Wasm, runtime::Runtime};
+use boss_node_runtime::{Runtime, config::Wasm};
 use boss_sandbox::{Spec, Workload, container::Mount, files::ExitKind};
 
 use super::super::*;

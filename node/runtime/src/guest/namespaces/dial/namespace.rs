@@ -16,7 +16,7 @@ use rustix::{
     process::{Pid, PidfdFlags, pidfd_open},
 };
 
-use crate::runtime::guest::{DialError, Error, namespaces::monitor::Monitor};
+use crate::guest::{DialError, Error, namespaces::monitor::Monitor};
 
 /// The open namespaces, by sandbox directory.
 type Namespaces = BTreeMap<PathBuf, Weak<Namespace>>;

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream::BoxStream};
 use tokio::net::unix::OwnedWriteHalf;
 
 use super::{Monitor, Sink, send_with_socket, write_frame};
-use crate::runtime::guest::{Error, Input, Open, Outcome, TerminalSize};
+use crate::guest::{Error, Input, Open, Outcome, TerminalSize};
 
 pub(super) async fn run(
     monitor: &Monitor,

@@ -16,7 +16,7 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::{Monitor, program, wait};
-use crate::runtime::guest::{Error, Input, Io, Outcome, Output, Spec};
+use crate::guest::{Error, Input, Io, Outcome, Output, Spec};
 
 /// The time to wait for remaining output after the command exits. Its children may keep the pipes
 /// open.

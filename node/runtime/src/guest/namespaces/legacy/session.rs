@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream::BoxStream};
 use tokio::net::unix::OwnedWriteHalf;
 
 use super::{Monitor, Sink, program, send_with_socket, wait, write_frame};
-use crate::runtime::guest::{Error, Input, Open, Outcome};
+use crate::guest::{Error, Input, Open, Outcome};
 
 pub(super) async fn run(
     monitor: &Monitor,

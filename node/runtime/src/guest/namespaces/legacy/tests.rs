@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::runtime::guest::{Guest, NamespaceGuest, TerminalSize};
+use crate::guest::{Guest, NamespaceGuest, TerminalSize};
 
 const REQUESTS_0_1: &[&str] = &["Stop", "Follow", "Run"];
 const REQUESTS_0_2: &[&str] =
