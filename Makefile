@@ -338,7 +338,8 @@ soak: soak-episodes tools
 # Fuzz every parser, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them.
 fuzz: build-deps
 	BOSS_FUZZ_SECONDS=$(FUZZ_SECONDS) BOSS_FUZZ_SEED=$${BOSS_FUZZ_SEED:-$$(date +%s)} \
-	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-gateway -p boss-server -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
+	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-gateway -p boss-proxy -p boss-server -p boss-server-api \
+	        -p boss-server-membership -p boss-server-registry -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
 
 # Compare this build with the last release in alternating rounds; needs root and an idle machine.
 # Incremental builds run slower, and the release is not one.

@@ -9,5 +9,4 @@ pub mod login;
 pub mod manifests;
 pub mod options;
 mod origin;
-pub mod proxy;
 pub mod tokens;

@@ -16,6 +16,8 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::Client;
+pub use boss_proxy::sandbox::Domain;
+use boss_proxy::{Certificate, Executor, Limits, Proxy, Socket};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response, StatusCode, uri::Authority};
 use hyper::{body::Incoming, service::service_fn};
@@ -27,7 +29,6 @@ use crate::{
     compat::{self, Api},
     console::Console,
     origin,
-    proxy::{Certificate, Executor, Limits, Proxy, Socket, sandbox::Domain},
 };
 
 /// The delay after a failed accept, which is most likely due to a lack of file descriptors.
@@ -105,7 +106,7 @@ pub fn serve_sandboxes(
     let ports = ports::Ports { api, client, domain, namespace, certificate };
     // All clients have the loopback address.
     let limits = Limits {
-        connections_per_address: crate::proxy::CONNECTIONS_MAX,
+        connections_per_address: boss_proxy::CONNECTIONS_MAX,
         backend_idle_timeout: BACKEND_IDLE_TIMEOUT,
         ..Limits::default()
     };

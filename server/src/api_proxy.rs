@@ -2,7 +2,7 @@
 //! through the tunnels. Each is authorized, audited, and ended when its permission is revoked.
 
 mod access;
-pub(crate) mod api_services;
+mod api_services;
 mod ports;
 
 use std::{sync::Arc, time::Duration};
@@ -13,27 +13,27 @@ use boss_base::{
     tasks::Tasks,
     tls::{self, PeerInfo},
 };
-use boss_gateway::{
-    kubernetes::proxy::{Forwarder, Target, remove_credentials},
-    proxy::{
-        Endpoint, Socket,
-        upstream::{self, Trust},
-    },
-};
+use boss_gateway::kubernetes::proxy::{Forwarder, Target, remove_credentials};
 use boss_proto::{ids::Revision, v1::WhoAmIResponse};
+use boss_proxy::{
+    Endpoint, Socket,
+    upstream::{self, Trust},
+};
 use boss_raft::state::View;
+use boss_server_access::{
+    audit::{Audit, Call, truncate},
+    auth::Authenticator,
+};
+use boss_server_membership::pki::self_revocation::RevocationStatus;
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    webhooks::Webhooks,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode, header::HOST, request::Parts};
 
 use self::access::Access;
-use crate::{
-    audit::{Audit, Call, truncate},
-    auth::Authenticator,
-    pki::self_revocation::RevocationStatus,
-    reads::{Consistency, Reads},
-    webhooks::Webhooks,
-};
 
 /// The interval at which a running request is authorized again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);

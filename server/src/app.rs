@@ -3,20 +3,19 @@
 
 mod access_tokens;
 mod build_error;
-mod fast_path;
 mod formation;
 mod groups;
 mod http1;
 mod http_apis;
 mod identity;
 mod ports;
-mod services;
 
 use std::{sync::Arc, time::Duration};
 
 use ::http::HeaderMap;
 use boss_base::{
     clock::Clock,
+    metric_definitions::server as metric_definitions,
     net::Network,
     tasks::{OnExit, Tasks},
     telemetry::{Definition, Metrics},
@@ -26,6 +25,27 @@ use boss_raft::{
     Handle, PeerDialer,
     config::{Limits, Media},
 };
+use boss_server_access::{
+    audit::Audit,
+    auth::{AccessChanges, Authenticator, oidc},
+    flow_control::FlowControl,
+    sealing::Sealer,
+};
+use boss_server_api::{AuthorizeLayer, ListenerKind, Services};
+use boss_server_controller::ManagerDeps;
+use boss_server_membership::{
+    self as members, CertificateManager, Members,
+    pki::self_revocation::{self, RevocationStatus},
+};
+use boss_server_placement::PlaceOnCreate;
+use boss_server_registry::{
+    bucket::Storage,
+    lifecycle::{Dispatcher, LifecycleLog},
+    reads::Reads,
+    webhooks::{Webhooks, WebhooksDeps},
+    writes::{self, Peers, Writes},
+};
+use boss_server_sessions::{self as sessions, Sessions};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -33,31 +53,15 @@ pub use self::build_error::BuildError;
 use self::{
     groups::Groups,
     ports::{catch_up, check_peer, current_incarnation, serve_clients, serve_peers},
-    services::Services,
 };
 use crate::{
-    api::middleware::{AuthorizeLayer, ListenerKind},
-    audit::Audit,
-    auth::{AccessChanges, Authenticator, oidc},
-    bucket::Storage,
     config::Config,
     controllers,
-    flow_control::FlowControl,
     gauges::Gauges,
     http::{self, Probes},
     ingress,
-    lifecycle::{Dispatcher, LifecycleLog},
     listeners::BoundListeners,
-    members::{self, Members, certificate_manager::CertificateManager},
-    metric_definitions,
-    pki::self_revocation::{self, RevocationStatus},
     proxy,
-    reads::Reads,
-    scheduler::place_on_create::PlaceOnCreate,
-    sealing::Sealer,
-    sessions::{self, Sessions},
-    webhooks::{Webhooks, WebhooksDeps},
-    writes::{self, Peers, Writes},
 };
 
 /// How often the certificate files are checked for changes.
@@ -275,7 +279,7 @@ impl App {
                 clock: clock.clone(),
                 tasks: groups.all.clone(),
                 webhooks: webhooks.clone(),
-                place_on_create: place_on_create.clone(),
+                placer: place_on_create.placer(),
                 sessions: sessions.clone(),
                 ingress: config.ingress.clone(),
             }),
@@ -439,7 +443,7 @@ impl App {
                 run_metrics_upkeep(metrics, groups.all.token()),
             );
         }
-        controllers::start(&controllers::ControllerDeps {
+        controllers::start(controllers::ControllerDeps {
             dispatcher: Some(Dispatcher::new(
                 services.lifecycle.clone(),
                 &config.lifecycle,
@@ -447,14 +451,17 @@ impl App {
                 services.sealer.clone(),
                 environment.network,
             )),
-            handle: raft.clone(),
-            clock: environment.clock,
-            tasks: groups.leading.clone(),
-            sessions,
-            sealer: services.sealer.clone(),
-            peers: services.peers.clone(),
+            shared: ManagerDeps {
+                handle: raft.clone(),
+                clock: environment.clock,
+                tasks: groups.leading.clone(),
+                sessions,
+                sealer: services.sealer.clone(),
+                peers: services.peers.clone(),
+                webhooks: services.webhooks.clone(),
+                placer: place_on_create.placer(),
+            },
             place_on_create,
-            webhooks: services.webhooks.clone(),
             terminated_pods_max: config.terminated_pods_max,
             usage_interval: config.usage_interval,
             authenticator: Some(services.authenticator.clone()),

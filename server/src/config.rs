@@ -18,7 +18,7 @@ use std::{
 };
 
 use boss_base::{
-    config::{Problems, Section, check_private, read_file, read_log_format, read_tls},
+    config::{Problem, Problems, Section, check_private, read_file, read_log_format, read_tls},
     telemetry::Format,
     tls,
 };
@@ -30,12 +30,10 @@ use boss_raft::{
     ApplyVersion, ElectionProfile, Member, ReadMode,
     config::{DISK_RESERVE_BYTES, Store},
 };
+use boss_server_membership::Lifetimes;
 use clap::Parser;
 
 pub use self::compaction::LogLimits;
-pub use boss_base::config::Problem;
-
-use crate::members::Lifetimes;
 
 /// The same default as Kubernetes' `--terminated-pod-gc-threshold`.
 const TERMINATED_PODS_MAX: usize = 12_500;
@@ -99,11 +97,11 @@ pub struct Config {
     /// The listen addresses.
     pub listen: Listen,
     /// The Ingress listeners, if any.
-    pub ingress: Option<crate::ingress::Settings>,
+    pub ingress: Option<boss_server_objects::ingress::Settings>,
     /// The sandbox proxy listeners, if any.
     pub proxy: Option<crate::proxy::Settings>,
     /// The sandbox settings of the compatibility APIs.
-    pub compat: boss_gateway::compat::Settings,
+    pub compat: boss_compat::Settings,
     /// The server's certificate and key, and the cluster's CA.
     pub tls: tls::Files,
     /// The files with public keys that verify tokens.
@@ -111,7 +109,7 @@ pub struct Config {
     /// The issuer in tokens for external services, and the URL at which they find the public keys.
     pub token_issuer: Option<String>,
     /// The identity provider for logins.
-    pub oidc: Option<crate::auth::oidc::Settings>,
+    pub oidc: Option<boss_server_access::auth::oidc::Settings>,
     /// The key of the cluster's CA, if this server may sign certificates.
     pub ca_key: Option<PathBuf>,
     /// The lifetimes of the certificates that this server signs.
@@ -138,9 +136,9 @@ pub struct Config {
     /// The interval at which usage is collected from the nodes.
     pub usage_interval: Duration,
     /// The settings of the audit log.
-    pub audit: crate::audit::Settings,
+    pub audit: boss_server_access::audit::Settings,
     /// The settings of the life cycle log and its webhooks.
-    pub lifecycle: crate::lifecycle::Settings,
+    pub lifecycle: boss_server_registry::lifecycle::Settings,
     /// The members of the cluster when it is formed; this server is one of them.
     pub members: Vec<Member>,
     /// Whether this server forms the cluster if there is none yet.
@@ -195,13 +193,13 @@ struct PartialConfig {
     api: Option<SocketAddr>,
     peer: Option<SocketAddr>,
     http: Option<SocketAddr>,
-    ingress: Option<crate::ingress::Settings>,
+    ingress: Option<boss_server_objects::ingress::Settings>,
     proxy: Option<crate::proxy::Settings>,
-    compat: boss_gateway::compat::Settings,
+    compat: boss_compat::Settings,
     tls: Option<tls::Files>,
     token_keys: Vec<PathBuf>,
     token_issuer: Option<String>,
-    oidc: Option<crate::auth::oidc::Settings>,
+    oidc: Option<boss_server_access::auth::oidc::Settings>,
     ca_key: Option<PathBuf>,
     lifetimes: Option<Lifetimes>,
     sealing_keys: Option<PathBuf>,
@@ -214,8 +212,8 @@ struct PartialConfig {
     disk_reserve_bytes: Option<u64>,
     terminated_pods_max: usize,
     usage_interval: Duration,
-    audit: crate::audit::Settings,
-    lifecycle: crate::lifecycle::Settings,
+    audit: boss_server_access::audit::Settings,
+    lifecycle: boss_server_registry::lifecycle::Settings,
     members: Vec<Member>,
     initialize: bool,
     log_format: Option<Format>,

@@ -1,16 +1,9 @@
 //! Fuzz targets for the code that parses input before the caller is authenticated or authorized. No
-//! input may cause a panic. The tests here run each target briefly. Compiled only for tests and
-//! fuzzers.
+//! input may cause a panic. The tests here run each target briefly.
 
-use boss_base::{
-    pki::{CaCertificate, RequestContents},
-    tls::PeerCertificate,
-};
 use boss_proto::{
-    ids::{Incarnation, Revision},
     join_token,
     kind::Kind,
-    limits::NODE_CERTIFICATE_LIFETIME,
     manifest,
     selector::Selector,
     v1::{
@@ -19,35 +12,8 @@ use boss_proto::{
     },
 };
 
-pub use crate::{api::fuzz_requests as check_request_ids, reads::fuzz::page_token};
-use crate::{
-    auth::Principal,
-    pki::approver::{approve, node_subject, renewed_user_subject},
-};
-
-/// Fuzzes certificate requests, certificates and CAs in DER. An approved request must contain only
-/// the requester's own names.
-pub fn certificates(input: &[u8]) {
-    let subject = node_subject(&"c1".into(), &"n1".into(), NODE_CERTIFICATE_LIFETIME);
-    if let Ok(request) = RequestContents::read(input)
-        && approve(&request, &subject).is_ok()
-    {
-        assert!(request.common_names.iter().all(|name| name == "n1"), "{request:?}");
-        assert!(request.names.iter().all(|name| name == "URI:boss://c1/node/n1"), "{request:?}");
-    }
-    drop(CaCertificate::read(input));
-    if let Ok(certificate) = PeerCertificate::from_der(&input.into()) {
-        drop(Principal::from_certificate(&certificate, &"c1".into()));
-        if let Ok(next) =
-            renewed_user_subject(&"c1".into(), &certificate, NODE_CERTIFICATE_LIFETIME)
-        {
-            assert_eq!(next.organizations, certificate.organizations);
-        }
-    }
-}
-
 /// Fuzzes manifests, selectors and join tokens. A parsed manifest must survive a round trip.
-pub fn texts(input: &[u8]) {
+fn texts(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     drop(join_token::decode(text));
     for kind in boss_proto::kind::Kind::ALL {
@@ -76,7 +42,7 @@ fn assert_round_trip(object: &Object) {
 
 /// Fuzzes policy expressions, as a validation and as a mutation. Evaluation must stay within its
 /// limits, and a mutation must not change the object's key.
-pub fn policies(input: &[u8]) {
+fn policies(input: &[u8]) {
     let Ok(expression) = std::str::from_utf8(input) else { return };
     let validations =
         vec![PolicyValidation { expression: expression.into(), ..PolicyValidation::default() }];
@@ -120,9 +86,6 @@ fn evaluate(policy: &boss_policy::Policy) {
     }
 }
 
-/// The current incarnation and revision in tests.
-pub(crate) const CURRENT_POSITION: (Incarnation, Revision) = (Incarnation(3), Revision(9));
-
 #[cfg(test)]
 mod tests {
     use std::{panic::RefUnwindSafe, path::Path};
@@ -135,21 +98,6 @@ mod tests {
             &Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz-corpus").join(subject),
             read,
         );
-    }
-
-    #[test]
-    fn parsing_certificates_and_requests_never_panics() {
-        run("certificates", certificates);
-    }
-
-    #[test]
-    fn parsing_page_tokens_never_panics() {
-        run("page_token", page_token);
-    }
-
-    #[test]
-    fn parsing_requests_never_panics() {
-        run("requests", check_request_ids);
     }
 
     #[test]

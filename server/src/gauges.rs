@@ -4,16 +4,16 @@
 mod limits;
 
 use boss_base::{
+    metric_definitions::server as metric,
     open_files, pki,
     tls::{Identity, Slots},
 };
 use boss_raft::Handle;
-
-use crate::{members::Members, metric_definitions as metric};
+use boss_server_membership::Members;
 
 /// The sources of the sampled gauges. Cheap to clone.
 #[derive(Clone)]
-pub struct Gauges {
+pub(crate) struct Gauges {
     raft: Handle,
     identity: Identity,
     listeners: [(&'static str, Slots); 2],
@@ -22,13 +22,17 @@ pub struct Gauges {
 impl Gauges {
     /// Creates the gauges of a server with these listeners.
     #[must_use]
-    pub fn new(raft: Handle, identity: Identity, listeners: [(&'static str, Slots); 2]) -> Self {
+    pub(crate) fn new(
+        raft: Handle,
+        identity: Identity,
+        listeners: [(&'static str, Slots); 2],
+    ) -> Self {
         Self { raft, identity, listeners }
     }
 
     /// Samples and sets all gauges.
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
-    pub fn report(&self) {
+    pub(crate) fn report(&self) {
         self.raft.report_gauges();
         for (listener, slots) in &self.listeners {
             let listener = *listener;

@@ -30,18 +30,16 @@ use boss_proto::{
     limits::{HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_SOURCE_MAX},
 };
 use boss_raft::{Handle, ReadError, state::View};
+use boss_server_access::auth::Authenticator;
+use boss_server_api::permissions::{HTTP_ROUTES, KEY_SET_PATH};
+use boss_server_membership::pki::self_revocation::RevocationStatus;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::Sleep,
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    api::permissions::{HTTP_ROUTES, KEY_SET_PATH},
-    auth::Authenticator,
-    gauges::Gauges,
-    pki::self_revocation::RevocationStatus,
-};
+use crate::gauges::Gauges;
 
 /// The backoff after a failed accept.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -67,7 +65,7 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
 /// The state that the HTTP handlers read.
 #[derive(Clone)]
-pub struct Probes {
+pub(crate) struct Probes {
     raft: Handle,
     metrics: Option<(Metrics, Gauges)>,
     stopping: CancellationToken,
@@ -86,7 +84,7 @@ struct TokenKeyPublisher {
 impl Probes {
     /// Creates the handler state of one server. Without `metrics`, /metrics responds with 404.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         raft: Handle,
         metrics: Option<(Metrics, Gauges)>,
         stopping: CancellationToken,
@@ -108,13 +106,17 @@ impl Probes {
 
     /// Also publishes the token verification keys, and a discovery document if `issuer` is set.
     #[must_use]
-    pub fn with_token_keys(self, authenticator: Authenticator, issuer: Option<String>) -> Self {
+    pub(crate) fn with_token_keys(
+        self,
+        authenticator: Authenticator,
+        issuer: Option<String>,
+    ) -> Self {
         Self { published: Some(TokenKeyPublisher { authenticator, issuer }), ..self }
     }
 }
 
 /// Serves HTTP until `shutdown` is cancelled.
-pub async fn serve(port: Port, probes: Probes, shutdown: CancellationToken) {
+pub(crate) async fn serve(port: Port, probes: Probes, shutdown: CancellationToken) {
     let listener =
         LimitedListener { port, slots: Shares::new(CONNECTION_LIMITS), timeout: RESPONSE_TIMEOUT };
     if let Err(error) = axum::serve(listener, close_after_response(router(probes)))
@@ -391,13 +393,13 @@ fn discovery_document(issuer: &str) -> serde_json::Value {
 #[cfg(test)]
 mod tests {
     use axum::serve::Listener as _;
+    use boss_server_api::permissions::Access;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::{TcpListener, TcpSocket, TcpStream},
     };
 
     use super::*;
-    use crate::api::permissions::Access;
 
     #[test]
     fn warnings_precede_the_reason_and_follow_ok() {

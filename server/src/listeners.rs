@@ -151,7 +151,7 @@ mod tests {
     fn only_the_peer_dialer_and_the_webhook_sender_open_connections() {
         let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut files = Vec::new();
-        collect_sources(&crate_dir.join("src"), &mut files);
+        collect_sources(crate_dir, &mut files);
         collect_sources(&crate_dir.join("../raft/src"), &mut files);
         assert!(files.len() > 100, "the source files were found");
         let patterns = [
@@ -172,14 +172,17 @@ mod tests {
             .filter(dials)
             .map(|path| path.strip_prefix(crate_dir).unwrap().display().to_string())
             .collect();
-        assert_eq!(found, ["src/lifecycle/webhook/sender.rs", "../raft/src/network/dial.rs"]);
+        assert_eq!(
+            found,
+            ["registry/src/lifecycle/webhook/sender.rs", "../raft/src/network/dial.rs"]
+        );
     }
 
     fn collect_sources(dir: &Path, files: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             let is_test = path.file_stem().is_some_and(|name| name == "tests" || name == "testing");
-            if path.is_dir() {
+            if path.is_dir() && path != Path::new(env!("CARGO_MANIFEST_DIR")).join("tests") {
                 collect_sources(&path, files);
             } else if path.extension().is_some_and(|extension| extension == "rs") && !is_test {
                 files.push(path);

@@ -20,15 +20,25 @@ use boss_base::{
     tls::PeerInfo,
 };
 use boss_client::tunnel::Refusal;
-use boss_gateway::{
-    compat,
-    proxy::{
-        Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
-        sandbox::{Domain, Request, requested_host},
-    },
-};
+use boss_gateway::compat;
 use boss_proto::{ids::Revision, key::Key, kind::Kind};
+use boss_proxy::{
+    Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
+    sandbox::{Domain, Request, requested_host},
+};
 use boss_raft::{Handle, WatchError, WatchFilter, state::View};
+use boss_server_access::{audit::Audit, auth::Authenticator, error};
+use boss_server_api::middleware::trace_http;
+use boss_server_membership::pki::self_revocation::RevocationStatus;
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    tls_secrets::Certificates,
+};
+use boss_server_sessions::{
+    Sessions, endpoints,
+    tunnels::DialError,
+    waking::{self, IfHibernated},
+};
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout};
@@ -37,20 +47,7 @@ use self::{
     access::{Caller, Denied},
     audit::AccessAudit,
 };
-use crate::{
-    api::middleware::trace_http,
-    audit::Audit,
-    auth::Authenticator,
-    ingress::{self, certificates::Certificates},
-    listeners::ListenError,
-    pki::self_revocation::RevocationStatus,
-    reads::{Consistency, Reads},
-    sessions::{
-        Sessions,
-        tunnels::DialError,
-        waking::{self, IfHibernated},
-    },
-};
+use crate::listeners::ListenError;
 
 /// The interval at which a long-running request is authorized again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -186,7 +183,7 @@ impl SandboxRouter {
                     self.deps.sessions.await_available(key, &sandbox_uid, IfHibernated::Wake);
                 match timeout(remaining, waking).await {
                     Ok(Ok(())) | Err(_) => {}
-                    Ok(Err(crate::error::Error::Unavailable(_))) => {
+                    Ok(Err(error::Error::Unavailable(_))) => {
                         return Err(Failure::Unavailable);
                     }
                     Ok(Err(_)) => return Err(Failure::NotRunning),
@@ -211,8 +208,8 @@ impl SandboxRouter {
     /// retried, because others can be used instead.
     async fn connect(&self, endpoint: &Endpoint) -> Result<Box<dyn Socket>, Failure> {
         let ProxyDeps { sessions, raft, clock, .. } = &*self.deps;
-        ingress::await_network_policies(sessions, endpoint).await?;
-        let dial = ingress::dial_request(endpoint);
+        endpoints::await_network_policies(sessions, endpoint).await?;
+        let dial = endpoints::dial_request(endpoint);
         let deadline = Instant::now() + self.settings.wait;
         let mut backoff = REDIAL_BACKOFF_MIN;
         loop {
@@ -229,7 +226,7 @@ impl SandboxRouter {
                 DialError::Refused(Refusal::PortClosed) => {
                     (Failure::PortClosed, backends::is_starting(&*pod()?, clock.unix_seconds()))
                 }
-                error => (ingress::to_failure(&error), false),
+                error => (endpoints::to_failure(&error), false),
             };
             if !is_transient || endpoint.address.is_some() || Instant::now() >= deadline {
                 return Err(failure);

@@ -19,10 +19,8 @@ use boss_proto::{
     ids::{ClusterId, ServerId},
 };
 use boss_raft::{ElectionProfile, Member, ReadMode};
-use boss_server::{
-    audit,
-    config::{Config, Listen, LogLimits},
-};
+use boss_server::config::{Config, Listen, LogLimits};
+use boss_server_access::audit;
 use serde_json::json;
 
 use super::clock::EPOCH_UNIX;

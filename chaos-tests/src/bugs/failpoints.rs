@@ -301,7 +301,7 @@ mod tests {
         let mut found = BTreeSet::new();
         // The storage failpoints are in `raft`, whose own tests cover them.
         [
-            "server/src",
+            "server",
             "node/src",
             "node/engine",
             "node/host",

@@ -35,8 +35,8 @@ async fn only_administrators_profile_servers_and_agents_and_pods_are_unaffected(
     let bossctl = Bossctl::of(&cluster);
     let node = cluster.node_name(0);
     let cases = [
-        (vec!["cpu"], "boss_server::"),
-        (vec!["heap"], "boss_server::"),
+        (vec!["cpu"], "boss_server"),
+        (vec!["heap"], "boss_server"),
         (vec!["cpu", "--node", node], "boss_node"),
         (vec!["heap", "--node", node], "boss_node"),
     ];

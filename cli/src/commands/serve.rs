@@ -19,8 +19,7 @@ use boss_base::{
 use boss_client::reverse::LabelledForwards;
 use boss_gateway::{
     compat::{Access, Api, Config, Settings},
-    local::{self, Apis, LocalTls},
-    proxy::sandbox::Domain,
+    local::{self, Apis, Domain, LocalTls},
 };
 use boss_proto::intent::SandboxClass;
 use bossctl_args::Serve;

@@ -111,3 +111,19 @@ impl Form {
         self.schema().message(name)
     }
 }
+
+/// The served groups that may have no stored kind.
+const OTHER_GROUPS: [&str; 6] = [
+    "apiextensions.k8s.io",
+    "authentication.k8s.io",
+    "authorization.k8s.io",
+    "discovery.k8s.io",
+    "events.k8s.io",
+    "metrics.k8s.io",
+];
+
+/// Whether the servers handle this API group themselves. No APIService can take it over.
+#[must_use]
+pub fn is_built_in_group(group: &str) -> bool {
+    OTHER_GROUPS.contains(&group) || Form::all().any(|form| form.group() == group)
+}

@@ -44,7 +44,7 @@ mod view;
 pub use self::{
     change::{Changed, Edit, change, change_status},
     export::{export, export_metadata, pull_policy},
-    form::Form,
+    form::{Form, is_built_in_group},
     import::{ImportError, Imported, import, import_applied},
     pod_spec::{default_service_account, fill_applied, reuse_pod_spec},
     scale::{change_scale, export_scale},

@@ -1,6 +1,8 @@
 //! The HTTP proxy from outside the cluster to pods. It has no identity and reads no objects: a
 //! [`Cluster`] routes each request and connects to the pod.
 
+#![warn(missing_docs)]
+
 mod activity;
 mod certificate;
 mod escape;
@@ -24,16 +26,16 @@ use http::{Request, Response, request::Parts};
 use hyper::body::Incoming;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub(crate) use self::listener::Executor;
 use self::pool::Pool;
 pub use self::{
     certificate::{BadCertificate, Certificate},
     failure::Failure,
+    listener::Executor,
     target::Target,
 };
 
 /// The maximum number of connections of one proxy, and of concurrent requests.
-pub(crate) const CONNECTIONS_MAX: usize = 8_192;
+pub const CONNECTIONS_MAX: usize = 8_192;
 
 /// The services that the proxy needs from the server that runs it.
 pub trait Cluster: Send + Sync + 'static {
@@ -170,7 +172,7 @@ impl Proxy {
     }
 
     /// Like [`Proxy::listen`], but accepts both HTTP and HTTPS.
-    pub(crate) fn listen_with_optional_tls(self: &Arc<Self>, port: Port) {
+    pub fn listen_with_optional_tls(self: &Arc<Self>, port: Port) {
         listener::start(self, port, None);
     }
 }

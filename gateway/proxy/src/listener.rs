@@ -104,7 +104,7 @@ impl Drop for OpenRequest {
 
 /// Runs hyper's tasks, which exit when their connections close.
 #[derive(Clone)]
-pub(crate) struct Executor(pub(crate) Tasks);
+pub struct Executor(pub Tasks);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, future: F) {

@@ -21,9 +21,9 @@ use super::{Failure, Target, target::normalize_host};
 const SECURE_COOKIE: &str = "__Host-boss_token";
 const PLAIN_COOKIE: &str = "boss_token";
 /// The header in which E2B clients send a sandbox token for a port that is not public.
-pub(crate) const E2B_TOKEN_HEADER: &str = "e2b-traffic-access-token";
+pub const E2B_TOKEN_HEADER: &str = "e2b-traffic-access-token";
 /// The character that ends the sandbox token within that header's value.
-pub(crate) const E2B_TOKEN_SEPARATOR: char = '~';
+pub const E2B_TOKEN_SEPARATOR: char = '~';
 /// The `iss` of the cluster's tokens.
 const ISSUER: &str = "boss";
 
@@ -173,7 +173,7 @@ pub fn requested_host(metadata: &ObjectMeta, port: u16) -> Option<HeaderValue> {
 }
 
 /// Expands the value of [`annotations::PROXY_HOST`]. Returns `None` if the result is not a host.
-pub(crate) fn host_for_pod(pattern: &str, port: u16) -> Option<HeaderValue> {
+pub fn host_for_pod(pattern: &str, port: u16) -> Option<HeaderValue> {
     let host: Authority = pattern.replace("${PORT}", &port.to_string()).parse().ok()?;
     host.as_str().parse().ok()
 }

@@ -6,7 +6,7 @@ mod connect;
 mod create;
 mod download;
 mod envd;
-pub mod events;
+mod events;
 mod files;
 mod filesystem;
 mod image_key;

@@ -3,36 +3,35 @@
 
 mod messages;
 mod pod;
-pub mod resources;
 pub(super) mod v2;
 mod wire;
 
 use axum::body::Body;
 use boss_client::{Client, Error as ApiError, PatchOptions, Sandbox};
+use boss_compat::{
+    fastpath::{self, API, Description, SandboxInfo},
+    pods::{API_LABEL, derived_name},
+};
 use boss_proto::{lifetime, object::Resource, v1};
 use http::{Request, Response};
 use serde_json::Value;
 use tonic::Code;
 
-pub(crate) use self::pod::AGENT_POOL;
-pub use self::pod::Description;
 use self::{
     messages::{
         CreateRequest, CreateResponse, DeleteResponse, ListRequest, ListResponse, NamedRequest,
-        SandboxInfo, UpdateRequest, UpdateResponse,
+        UpdateRequest, UpdateResponse,
     },
     wire::GrpcError,
 };
 use super::{
     Api,
     credential::Caller,
-    pods::{self, API_LABEL, PodGuard},
+    pods::{self, PodGuard},
 };
 
 /// The first segment of the service's paths.
 pub(super) const SERVICE: &str = "fastpath.v1.FastPathService";
-/// The value of [`API_LABEL`].
-const API: &str = "fastpath";
 
 pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
     Box::pin(call(&api, request)).await.unwrap_or_else(GrpcError::into_response)
@@ -50,7 +49,7 @@ async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcE
         "GetSandbox" => {
             let NamedRequest { sandbox_name, namespace } = wire::read(body).await?;
             let sandboxes = Sandboxes::new(caller, &namespace);
-            wire::reply(&pod::info(&sandboxes.find(&sandbox_name).await?))
+            wire::reply(&fastpath::info(&sandboxes.find(&sandbox_name).await?))
         }
         "DeleteSandbox" => {
             let NamedRequest { sandbox_name, namespace } = wire::read(body).await?;
@@ -63,7 +62,7 @@ async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, GrpcE
             let ListRequest { namespace } = wire::read(body).await?;
             let sandboxes = Sandboxes::new(caller, &namespace);
             let all = sandboxes.list("").await?;
-            wire::reply(&ListResponse { items: all.iter().map(pod::info).collect() })
+            wire::reply(&ListResponse { items: all.iter().map(fastpath::info).collect() })
         }
         "UpdateSandbox" => {
             let request: UpdateRequest = wire::read(body).await?;
@@ -137,7 +136,7 @@ impl Sandboxes {
             .await
             .map_err(|failure| failure.context(&operation))?;
         let SandboxInfo { sandbox_id, agent_pod, endpoints, sandbox_name, .. } =
-            pod::info(&started);
+            fastpath::info(&started);
         Ok(CreateResponse { sandbox_id, agent_pod, endpoints, sandbox_name })
     }
 
@@ -188,7 +187,7 @@ impl Sandboxes {
     async fn update(&self, request: UpdateRequest) -> Result<SandboxInfo, GrpcError> {
         let pod = self.find(&request.sandbox_name).await?;
         let patch = pod::patch(&pod, request.update, &request.labels)?;
-        Ok(pod::info(&self.patch(pod, &patch).await?))
+        Ok(fastpath::info(&self.patch(pod, &patch).await?))
     }
 
     async fn patch(&self, pod: v1::Pod, patch: &Value) -> Result<v1::Pod, GrpcError> {
@@ -218,13 +217,12 @@ impl Sandboxes {
 
     async fn find_by_name(&self, name: &str) -> Result<Vec<v1::Pod>, ApiError> {
         let pods = self.client.api::<v1::Pod>(&*self.namespace);
-        let label = format!(",{}={}", pod::NAME_LABEL, pods::derived_name("", name));
+        let label = format!(",{}={}", fastpath::NAME_LABEL, derived_name("", name));
         let (direct, from_pool) =
             tokio::join!(Box::pin(pods.get(name)), Box::pin(self.list(&label)));
         let direct = match direct {
-            Ok(pod) => {
-                Some(pod).filter(|pod| pods::is_created_by(pod, API) && pod::name_of(pod) == name)
-            }
+            Ok(pod) => Some(pod)
+                .filter(|pod| pods::is_created_by(pod, API) && fastpath::name_of(pod) == name),
             Err(ApiError::NotFound(_) | ApiError::Invalid { .. }) => None,
             Err(error) => return Err(error),
         };

@@ -1,69 +1,24 @@
 //! Builds and starts the pods that back the sandboxes of the compatibility APIs.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::{
-    Client, Detail, Error as ApiError, Sandbox,
-    sandbox::{self, Error},
-};
+use boss_client::{Client, Detail, Error as ApiError, Sandbox, sandbox::Error};
+use boss_compat::pods::API_LABEL;
 use boss_proto::{
     containers::default_container,
-    intent::{NetworkMode, SandboxClass},
+    intent::SandboxClass,
     quantity::{Bytes, MilliCpu},
     v1,
 };
-use pbjson_types::Timestamp;
-use ring::digest::{SHA256, digest};
 
-use super::{Api, Settings};
+use super::Api;
 
-/// The label that names the API which created an object.
-pub(super) const API_LABEL: &str = "boss.dev/api";
 /// Limits up to these millicores and MiB are not checked against the nodes, which saves a request
 /// for typical sandboxes.
 const UNCHECKED_LIMITS: (u64, u64) = (2_000, 1_024);
 /// The time for a sandbox to start, including the image pull. Most clients give up earlier.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// The parameters of a sandbox's pod.
-pub(super) struct PodParams<'a> {
-    pub(super) namespace: &'a str,
-    pub(super) name: &'a str,
-    pub(super) image: &'a str,
-    pub(super) cpu_millis: u64,
-    pub(super) memory_mib: u64,
-    pub(super) egress: Vec<String>,
-}
-
-/// Builds a pod that has no main program.
-pub(super) fn new(settings: &Settings, params: &PodParams<'_>) -> v1::Pod {
-    let mut pod = sandbox::pod(params.namespace, params.name, params.image, sandbox::IDLE_COMMAND);
-    let list = |cpu_millis: u64, memory_mib: u64| {
-        let cpu = format!("{cpu_millis}m");
-        let memory = format!("{memory_mib}Mi");
-        Some(v1::ResourceList { cpu, memory, ..v1::ResourceList::default() })
-    };
-    let spec = pod.spec.get_or_insert_default();
-    spec.sandbox_class = settings.class.to_string();
-    spec.host_users = (settings.class == SandboxClass::Container).then_some(false);
-    spec.network = Some(v1::Network {
-        mode: NetworkMode::Nat.to_string(),
-        egress: params.egress.clone(),
-        ..Default::default()
-    });
-    for container in &mut spec.containers {
-        container.image_pull_policy = "IfNotPresent".to_owned();
-        container.resources = Some(v1::Resources {
-            requests: list(
-                params.cpu_millis.min(settings.cpu_request.0),
-                params.memory_mib.min(settings.memory_request.0.div_ceil(1 << 20)),
-            ),
-            limits: list(params.cpu_millis, params.memory_mib),
-        });
-    }
-    pod
-}
 
 /// Whether this API created the pod.
 pub(super) fn is_created_by(pod: &v1::Pod, api: &str) -> bool {
@@ -71,25 +26,6 @@ pub(super) fn is_created_by(pod: &v1::Pod, api: &str) -> bool {
         .as_ref()
         .and_then(|metadata| metadata.labels.get(API_LABEL))
         .is_some_and(|value| value == api)
-}
-
-/// Escapes the text, so that a pod does not expand `$(NAME)` in it.
-pub(crate) fn escape_literal(text: &str) -> String {
-    if text.contains("$(") || text.contains("$$") {
-        text.replace('$', "$$")
-    } else {
-        text.to_owned()
-    }
-}
-
-/// Converts environment variables whose values are taken literally.
-pub(crate) fn variables(env: &BTreeMap<String, String>) -> Vec<v1::EnvVar> {
-    let variable = |(name, value): (&String, &String)| v1::EnvVar {
-        name: name.clone(),
-        value: escape_literal(value),
-        value_from: None,
-    };
-    env.iter().map(variable).collect()
 }
 
 /// Returns the limits of the default container, in millicores and MiB.
@@ -205,17 +141,4 @@ impl Drop for PodGuard {
             }
         });
     }
-}
-
-/// Hashes a name from another API into a DNS label. Using the label as an object name makes the
-/// registry enforce that the original name is unique.
-pub(super) fn derived_name(prefix: &str, foreign: &str) -> String {
-    let hash = digest(&SHA256, foreign.as_bytes());
-    hash.as_ref()[..10].iter().fold(prefix.to_owned(), |name, byte| format!("{name}{byte:02x}"))
-}
-
-/// Formats a time as RFC 3339 with milliseconds.
-pub(super) fn rfc3339(time: &Timestamp) -> String {
-    let at = std::time::UNIX_EPOCH + Duration::from_millis(boss_proto::lifetime::unix_ms(time));
-    humantime::format_rfc3339_millis(at).to_string()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use boss_client::{Client, Sandbox, sandbox};
+use boss_compat::pods::{escape_literal, variables};
 use boss_proto::{
     ids::Uid,
     intent::{NetworkMode, RestartPolicy, SandboxClass},
@@ -16,10 +17,7 @@ use super::{
     params::Params,
     problem::Problem,
 };
-use crate::{
-    compat::pods::{escape_literal, variables},
-    options,
-};
+use crate::options;
 
 /// Seconds between the stop signal and SIGKILL, as with `bossctl run`.
 const GRACE_SECONDS: u32 = 10;

@@ -5,7 +5,6 @@ mod target;
 
 use axum::body::Body;
 use boss_client::Client;
-use boss_kubernetes::Form;
 use boss_proto::v1::WhoAmIResponse;
 use futures_util::future::BoxFuture;
 use http::{
@@ -18,15 +17,6 @@ use serde_json::{Value, json};
 pub use self::target::{Aggregated, Port, Target};
 use super::{Api, response, status::Status};
 
-/// The served groups that may have no stored kind.
-const OTHER_GROUPS: [&str; 6] = [
-    "apiextensions.k8s.io",
-    "authentication.k8s.io",
-    "authorization.k8s.io",
-    "discovery.k8s.io",
-    "events.k8s.io",
-    "metrics.k8s.io",
-];
 /// A pod's page gets an opaque origin, so that it cannot use the console's session or the user's
 /// client certificate.
 const PAGE_POLICY: &str = "sandbox allow-scripts allow-forms";
@@ -57,12 +47,6 @@ pub trait Forwarder: Send + Sync {
         impersonated: Option<WhoAmIResponse>,
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, (StatusCode, String)>>;
-}
-
-/// Whether the servers handle this API group themselves. No APIService can take it over.
-#[must_use]
-pub fn is_built_in(group: &str) -> bool {
-    OTHER_GROUPS.contains(&group) || Form::all().any(|form| form.group() == group)
 }
 
 /// Removes the caller's credentials, and the headers by which an extension API server identifies a

@@ -6,17 +6,15 @@ use std::{net::IpAddr, ops::ControlFlow};
 use axum::body::Body;
 use boss_client::{Client, Error as ApiError, Sandbox, proxy::PublicPorts, sandbox::Error};
 use boss_proto::{annotations, kind::Kind, v1::ObjectMeta};
+use boss_proxy::{
+    Certificate, Cluster, Endpoint, Failure, Protocol, Route, Socket, Target,
+    sandbox::{Domain, Request, Source, requested_host},
+};
 use futures_util::future::BoxFuture;
 use http::{Response, header::HOST, request::Parts};
 use hyper::body::Incoming;
 
-use crate::{
-    compat::Api,
-    proxy::{
-        Certificate, Cluster, Endpoint, Failure, Protocol, Route, Socket, Target,
-        sandbox::{Domain, Request, Source, requested_host},
-    },
-};
+use crate::compat::Api;
 
 pub(super) struct Ports {
     pub(super) api: Api,

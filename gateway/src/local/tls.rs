@@ -12,8 +12,7 @@ use boss_base::{
     pki::{CertificateAuthority, Subject},
     tls::system_ca_bundle,
 };
-
-use crate::proxy::Certificate;
+use boss_proxy::Certificate;
 
 /// The longest lifetime that Apple's systems accept is 825 days.
 const LIFETIME: Duration = Duration::from_secs(800 * 86_400);

@@ -3,14 +3,13 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_client::sandbox::IDLE_COMMAND;
-use boss_proto::{manifest, v1};
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
-
-use crate::compat::{
+use boss_compat::{
     Settings,
     fastpath::{AGENT_POOL, Description},
 };
+use boss_proto::{manifest, v1};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 
 const VERSION: &str = "sandbox.fast.io/v1alpha1";
 const POOL_FIELDS: [&str; 4] = ["capacity", "maxSandboxesPerPod", "runtimeType", "agentTemplate"];

@@ -22,6 +22,7 @@ use std::{
 use boss_base::{
     clock::Clock,
     journal::{Head, Limits},
+    metric_definitions::server as metric,
     tasks::{OnExit, Tasks},
 };
 use boss_proto::{kind::Kind, limits::AUDIT_QUEUE_BYTES_MAX, v1::AuditState};
@@ -40,15 +41,10 @@ use self::{
     writer::Writer,
 };
 pub use self::{
-    reading::{LAST_MAX, Query, READERS_MAX, Records},
-    record::Call,
-    subject::Subject,
+    reading::{Query, READERS_MAX, Records},
+    record::{Call, object_name},
+    subject::{Subject, truncate, truncate_subject},
 };
-pub(crate) use self::{
-    record::object_name,
-    subject::{truncate, truncate_subject},
-};
-use crate::metric_definitions as metric;
 
 /// The capacity of the record queue: about a second of heavy load. Its size in bytes has a separate
 /// limit.

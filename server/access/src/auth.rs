@@ -4,22 +4,23 @@
 mod access_changes;
 mod authenticator;
 mod cache;
-mod certificate;
+pub mod certificate;
 mod identity;
 pub mod node_authorizer;
 pub mod oidc;
 mod scope;
-pub(crate) mod token;
+mod token;
 
 pub use access_changes::AccessChanges;
 pub use authenticator::Authenticator;
-pub use boss_raft::state::rbac::service_account_groups;
-pub use certificate::{Principal, Problem as CertificateProblem};
+use boss_base::jwt;
+use boss_raft::state::credentials::InvalidCredential;
+pub use certificate::Principal;
+pub(crate) use certificate::Problem as CertificateProblem;
 pub use identity::{Identity, Method, Role};
 pub use scope::Scope;
 
-use boss_base::jwt;
-use boss_raft::state::credentials::InvalidCredential;
+pub use self::token::{BossClaims, BoundObject, ISSUER};
 
 /// The group of all authenticated callers.
 pub const AUTHENTICATED_GROUP: &str = "system:authenticated";
@@ -30,7 +31,7 @@ pub const SERVERS_GROUP: &str = boss_raft::state::rbac::SERVERS_GROUP;
 /// The only reserved group that a user's credential may claim. It is bound to the role `admin`.
 pub const ADMINS_GROUP: &str = "system:admins";
 /// The prefix of the user and group names that only Boss assigns.
-pub(crate) const RESERVED_PREFIX: &str = "system:";
+pub const RESERVED_PREFIX: &str = "system:";
 
 /// The reason why authentication failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +72,7 @@ pub fn service_account_uid(object_uid: &str) -> String {
 }
 
 /// Rejects an empty name, and reserved names and groups, in a user's credential.
-pub(crate) fn check_user_names(name: &str, groups: &[String]) -> Result<(), String> {
+pub fn check_user_names(name: &str, groups: &[String]) -> Result<(), String> {
     if name.is_empty() {
         return Err("the name is empty".to_owned());
     }

@@ -1,12 +1,14 @@
 //! The errors with which the server rejects a request. `status` converts them to gRPC statuses.
 
-pub(crate) mod read;
+pub mod read;
+mod refusal;
 pub mod status;
-pub(crate) mod write;
+pub mod write;
 
 use boss_proto::{ids::Incarnation, intent::PodPhase, key::Key};
 
-use crate::{admission, auth, flow_control};
+pub use self::refusal::{Invalid, Refusal};
+use crate::{auth, flow_control};
 
 /// The reason why a request is rejected.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -16,7 +18,7 @@ pub enum Error {
     Unauthenticated(#[from] auth::Error),
     /// Authorization or admission rejected the request.
     #[error(transparent)]
-    Refused(#[from] admission::Refusal),
+    Refused(#[from] Refusal),
     /// A write failed, or its outcome is unknown.
     #[error(transparent)]
     Write(#[from] write::Error),
@@ -120,5 +122,16 @@ impl Error {
 impl From<boss_raft::ReadError> for Error {
     fn from(error: boss_raft::ReadError) -> Self {
         Self::Read(error.into())
+    }
+}
+
+impl From<boss_bucket::Error> for Error {
+    fn from(error: boss_bucket::Error) -> Self {
+        match error {
+            boss_bucket::Error::Unavailable(_) | boss_bucket::Error::Slow(_) => {
+                Self::Unavailable(error.to_string())
+            }
+            _ => Self::Precondition(error.to_string()),
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use boss_base::clock::Clock;
+use boss_base::{clock::Clock, metric_definitions::server as metric};
 use boss_proto::limits::{
     DELETES_RESERVED, LARGE_WRITES_IN_FLIGHT_MAX, LARGE_WRITES_QUEUED_MAX, QUEUE_WAIT_MAX_MS,
     QUEUED_MAX, QUEUED_PER_SUBJECT_MAX, READS_IN_FLIGHT_MAX, RETRY_AFTER_MAX_MS,
@@ -20,12 +20,9 @@ use boss_proto::limits::{
 use metrics::{Counter, Gauge, Histogram};
 use tokio::sync::oneshot;
 
-use self::queue::{EnqueueResult, Queue, Seat};
-pub use self::queue::{Level, Limits};
-use crate::{
-    auth::{Identity, Role},
-    metric_definitions as metric,
-};
+pub use self::queue::Limits;
+use self::queue::{EnqueueResult, Level, Queue, Seat};
+use crate::auth::{Identity, Role};
 
 /// The minimum retry delay for a rejected request.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(20);
@@ -93,7 +90,7 @@ pub struct QueueFull {
     queued_per_subject_max: usize,
     queued_max: usize,
     /// The estimated time until the queue has room.
-    pub retry_after: Duration,
+    pub(crate) retry_after: Duration,
 }
 
 /// A fair queue in front of a fixed number of seats. Cheap to clone.

@@ -102,7 +102,7 @@ impl Sealer {
     }
 
     /// Returns the loaded keys.
-    pub(crate) fn keys(&self) -> Arc<KeyRing> {
+    pub fn keys(&self) -> Arc<KeyRing> {
         self.0.keys.load_full()
     }
 

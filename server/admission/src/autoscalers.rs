@@ -2,8 +2,9 @@
 
 use boss_proto::{autoscaling, key::Key, v1::HorizontalPodAutoscaler};
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal};
+use super::AdmissionContext;
 
 impl AdmissionContext<'_> {
     /// Sets `spec.active`.

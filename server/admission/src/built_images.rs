@@ -14,9 +14,10 @@ use boss_proto::{
     references, snapshots,
     v1::{Container, Pod, PodSpec},
 };
+use boss_server_access::auth::Identity;
+use boss_server_objects::builds;
 
 use super::{AdmissionContext, Report};
-use crate::{auth::Identity, builds};
 
 impl AdmissionContext<'_> {
     /// Replaces tagged image names by their snapshots, and protects the pods of build steps.

@@ -1,8 +1,10 @@
 //! Protects the built-in namespaces from deletion. Their contents can still be deleted.
 
 use boss_proto::{key::Key, kind::Kind};
+use boss_server_access::error::Refusal;
+use boss_server_objects::SYSTEM_NAMESPACE;
 
-use super::{DEFAULT_NAMESPACE, KUBERNETES_NAMESPACES, Refusal, SYSTEM_NAMESPACE, checks::Report};
+use super::{DEFAULT_NAMESPACE, KUBERNETES_NAMESPACES, checks::Report};
 
 /// Returns whether the key names a built-in namespace.
 pub(super) fn is_built_in(key: &Key) -> bool {

@@ -11,9 +11,10 @@ use boss_proto::{
     v1::Object,
 };
 use boss_raft::state::Record;
+use boss_server_access::error::Refusal;
 
 use super::{
-    AdmissionContext, AdmissionNotes, Refusal, Report, escalation,
+    AdmissionContext, AdmissionNotes, Report, escalation,
     handlers::{Request, handler},
     kubernetes,
     limits::{Limits, check_zero_limits, resources_changed},

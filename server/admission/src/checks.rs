@@ -11,8 +11,7 @@ use boss_proto::{
     limits::GRACE_PERIOD_SECONDS_MAX,
     v1::{Object, ObjectKey, RequestId},
 };
-
-use super::refusal::{Invalid, Refusal};
+use boss_server_access::error::{Invalid, Refusal};
 
 /// The length of a request id's nonce.
 const NONCE_LEN: usize = 16;
@@ -21,11 +20,11 @@ const PROBLEMS_MAX: usize = 32;
 
 /// The invalid fields of one object.
 #[derive(Debug, Default)]
-pub struct Report(Vec<Invalid>);
+pub(crate) struct Report(Vec<Invalid>);
 
 impl Report {
     /// Records an invalid field.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         field: impl Into<String>,
         problem: impl Display,
@@ -35,19 +34,24 @@ impl Report {
     }
 
     /// Records an invalid field with a stable reason.
-    pub fn add_reason(&mut self, reason: Reason, field: impl Into<String>, problem: impl Display) {
+    pub(crate) fn add_reason(
+        &mut self,
+        reason: Reason,
+        field: impl Into<String>,
+        problem: impl Display,
+    ) {
         self.push(field.into(), problem.to_string(), String::new(), Some(reason));
     }
 
     /// Records a field if its check failed.
-    pub fn check<E: Display>(&mut self, field: impl Into<String>, result: Result<(), E>) {
+    pub(crate) fn check<E: Display>(&mut self, field: impl Into<String>, result: Result<(), E>) {
         if let Err(problem) = result {
             self.add(field, problem, "");
         }
     }
 
     /// Records a field whose value is neither empty nor parsable as `T`.
-    pub fn check_value<T: std::str::FromStr<Err: Display>>(
+    pub(crate) fn check_value<T: std::str::FromStr<Err: Display>>(
         &mut self,
         field: impl Into<String>,
         text: &str,
@@ -59,7 +63,7 @@ impl Report {
 
     /// Merges another report into this one, replacing the prefix `from` of its field paths with
     /// `to`.
-    pub fn merge(&mut self, inner: Self, from: &str, to: &str) {
+    pub(crate) fn merge(&mut self, inner: Self, from: &str, to: &str) {
         for problem in inner.0 {
             let field = match problem.field.strip_prefix(from) {
                 Some(rest) => format!("{to}{rest}"),
@@ -71,12 +75,12 @@ impl Report {
 
     /// Returns whether no problem was recorded.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Fails if any problem was recorded.
-    pub fn finish(self) -> Result<(), Refusal> {
+    pub(crate) fn finish(self) -> Result<(), Refusal> {
         if self.0.is_empty() { Ok(()) } else { Err(Refusal::Invalid(self.0)) }
     }
 

@@ -12,12 +12,10 @@ use boss_proto::{
     v1::{DeleteCollectionRequest, DeleteRequest, Preconditions},
 };
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{auth::Identity, error::Refusal};
 use prost::Message;
 
-use super::{
-    AdmissionContext, AdmissionNotes, LeaderInputs, Refusal, built_in, check_credential, checks,
-};
-use crate::auth::Identity;
+use super::{AdmissionContext, AdmissionNotes, LeaderInputs, built_in, check_credential, checks};
 
 /// The page size if webhooks review each deletion. The calls of one page are made in parallel.
 const REVIEWED_PAGE_MAX: usize = 64;

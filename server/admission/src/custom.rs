@@ -11,9 +11,10 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, View},
 };
+use boss_server_access::error::Refusal;
 
 use super::{
-    AdmissionContext, Refusal,
+    AdmissionContext,
     merge::{Manager, check_manager},
     webhooks::Call,
 };
@@ -38,7 +39,7 @@ impl From<ConversionRequest> for Call {
 
 /// Checks that some version of a custom kind has the selected fields. A misspelled field with `!=`
 /// would select every object.
-pub(crate) fn check_selector(view: &View, kind: Kind, selector: &Selector) -> Result<(), Refusal> {
+pub fn check_selector(view: &View, kind: Kind, selector: &Selector) -> Result<(), Refusal> {
     if selector.fields.custom_paths().next().is_none() {
         return Ok(());
     }

@@ -10,9 +10,10 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, rbac::Attributes},
 };
+use boss_server_access::error::Refusal;
 
 use super::{
-    AdmissionContext, Refusal, check_port_access, merge::Manager, phases::PendingOperation,
+    AdmissionContext, check_port_access, merge::Manager, phases::PendingOperation,
     role_confirmation,
 };
 

@@ -14,9 +14,10 @@ use boss_raft::state::{
     View,
     rbac::{self, Attributes},
 };
+use boss_server_access::{auth::Identity, error::Refusal};
+use boss_server_objects::builds;
 
-use super::{Refusal, pod_security, role_confirmation};
-use crate::auth::Identity;
+use super::{pod_security, role_confirmation};
 
 /// Rejects a role, or a binding of a role, with permissions that the caller lacks, unless the
 /// caller may `escalate` or `bind`. Rejects a pod that references objects the caller may not
@@ -60,7 +61,7 @@ pub(super) fn check(
 }
 
 /// Rejects an exec into a pod that has access to something the caller does not, including its node.
-pub(crate) fn check_exec(view: &View, identity: &Identity, pod: &Object) -> Result<(), Refusal> {
+pub fn check_exec(view: &View, identity: &Identity, pod: &Object) -> Result<(), Refusal> {
     EscalationCheck { view, identity, namespace: "" }.check_pod(None, pod)?;
     let (Some(metadata), Some(spec)) = (pod.metadata(), references::spec_of(pod)) else {
         return Ok(());
@@ -110,7 +111,7 @@ impl EscalationCheck<'_> {
                 self.view.authorize(&self.identity.caller(), &Attributes::to_reference(&reference));
             if !decision.allowed
                 && !self.view.is_free_to_reference(&reference)
-                && !crate::builds::is_image(self.view, &reference)
+                && !builds::is_image(self.view, &reference)
             {
                 let reason = format!("the pod references {reference}: {}", decision.reason);
                 return Err(Refusal::Forbidden { reason });

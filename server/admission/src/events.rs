@@ -50,7 +50,7 @@ const SERVER_SOURCES: &[&str] = &[
 ];
 
 /// Returns whether the source is reserved for a server or an agent.
-pub(crate) fn is_reserved(source: &str) -> bool {
+pub fn is_reserved(source: &str) -> bool {
     let (component, _) = source.split_once('/').unwrap_or((source, ""));
     component == "agent" || SERVER_SOURCES.contains(&component)
 }

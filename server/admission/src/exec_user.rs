@@ -11,30 +11,25 @@ use boss_proto::{
     v1::{Object, Pod},
 };
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{auth::Identity, error::Refusal, sealing::Sealer};
 
 use super::{
-    AdmissionContext, LeaderInputs, Policies, Refusal, Report, policies::PolicyRequest, take_object,
+    AdmissionContext, LeaderInputs, Policies, Report, policies::PolicyRequest, take_object,
 };
-use crate::{auth::Identity, sealing::Sealer};
 
 /// The user requested for an exec.
-pub(crate) struct ExecUser<'a> {
+pub struct ExecUser<'a> {
     /// The stored pod.
-    pub(crate) pod: &'a Object,
+    pub pod: &'a Object,
     /// The container in which the command runs.
-    pub(crate) container: &'a str,
+    pub container: &'a str,
     /// The user, as `USER` or `USER:GROUP`.
-    pub(crate) user: &'a str,
+    pub user: &'a str,
 }
 
 impl ExecUser<'_> {
     /// Evaluates roles, security profiles and policies as if the pod were being created.
-    pub(crate) fn check(
-        &self,
-        view: &View,
-        identity: &Identity,
-        sealer: &Sealer,
-    ) -> Result<(), Refusal> {
+    pub fn check(&self, view: &View, identity: &Identity, sealer: &Sealer) -> Result<(), Refusal> {
         let (desired, key) = take_object(self.with_user(self.pod))?;
         // Nothing is written, so neither a uid nor a time is needed.
         let uid = || Uid::from("");

@@ -1,11 +1,11 @@
 //! Admits fast-sandbox's custom resources, for which a controller creates pods.
 
-use boss_gateway::compat::fastpath::resources::{Pool, Sandbox};
+use boss_compat::fastpath::resources::{Pool, Sandbox};
 use boss_proto::{kind::Kind, v1::Object};
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Refusal};
 
-use super::{Refusal, escalation};
-use crate::auth::Identity;
+use super::escalation;
 
 /// Requires that the author may read the Secrets and ConfigMaps of `valueFrom`, as for any pod
 /// template. Other kinds pass.

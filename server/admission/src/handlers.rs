@@ -21,8 +21,9 @@ use boss_proto::{
     v1::{Object, object::Body},
 };
 use boss_raft::state::Record;
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal, Report, merge::Manager};
+use super::{AdmissionContext, Report, merge::Manager};
 
 /// The admission steps that are specific to a kind, in the order in which they run.
 pub(super) trait Handler {

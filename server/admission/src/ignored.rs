@@ -4,10 +4,11 @@ use boss_proto::{
     features,
     intent::{ArtifactType, SandboxClass},
     references,
-    v1::{Artifact, Object, PodSpec, object::Body},
+    v1::{Artifact, Object, PodSpec},
 };
 
 use super::{AdmissionContext, unimplemented};
+use crate::limits::spec;
 
 /// The policy name under which the warnings are recorded. No real policy can have it.
 const WARNING_SOURCE: &str = "system:pods";
@@ -48,13 +49,6 @@ impl AdmissionContext<'_> {
             let message = format!("no provider implements {field}, so the pod will not run");
             self.warn(WARNING_SOURCE, message);
         }
-    }
-}
-
-fn spec(object: &Object) -> Option<&PodSpec> {
-    match &object.body {
-        Some(Body::Pod(pod)) => pod.spec.as_ref(),
-        _ => None,
     }
 }
 

@@ -22,14 +22,14 @@ const ANNOTATION: &str = "boss.dev/image-keys";
 const KEYS_MAX: usize = 8;
 
 /// Returns the keys of which one must have signed each image; empty if none is required.
-pub(crate) fn required(view: &View, namespace: &str) -> Vec<String> {
+pub fn required(view: &View, namespace: &str) -> Vec<String> {
     let namespace = view.get(&Key::cluster(Kind::Namespace, namespace));
     let pem = namespace.and_then(|record| record.metadata().annotations.get(ANNOTATION));
     pem.map(|pem| split_pem(pem)).unwrap_or_default()
 }
 
 /// Explains why a namespace that requires these keys cannot use the snapshot, if it cannot.
-pub(crate) fn snapshot_obstacle(snapshot: &PodSnapshot, required: &[String]) -> Option<String> {
+pub fn snapshot_obstacle(snapshot: &PodSnapshot, required: &[String]) -> Option<String> {
     let name = &snapshot.metadata.as_ref()?.name;
     (!satisfies(&snapshot.spec.as_ref()?.image_keys, required)).then(|| {
         format!(

@@ -4,15 +4,13 @@ use boss_raft::state::{
     View,
     rbac::{Attributes, service_account_of},
 };
+use boss_server_access::{auth::Identity, error::Refusal};
 
-use crate::{
-    admission::{Refusal, authorize},
-    auth::Identity,
-};
+use crate::authorize;
 
 /// Requires the `impersonate` permission on the user or service account, and on each group. A
 /// caller who has them all may act with that identity's permissions.
-pub(super) fn check(
+pub fn check(
     view: &View,
     caller: &Identity,
     username: &str,

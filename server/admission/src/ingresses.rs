@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use boss_gateway::proxy::ingress::claim_hosts;
 use boss_proto::{key::Key, kind::Kind, v1::Ingress};
+use boss_proxy::ingress::claim_hosts;
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
+use boss_server_objects::ingress;
 
-use super::{AdmissionContext, Refusal};
-use crate::ingress;
+use super::AdmissionContext;
 
 /// The policy name under which the warnings are recorded. No real policy can have it.
 const WARNING_SOURCE: &str = "system:ingresses";

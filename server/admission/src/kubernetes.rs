@@ -2,7 +2,7 @@
 //! it and imports the result, so that the write is atomic and needs no read permission. The result
 //! is then admitted like any other write.
 
-use boss_kubernetes::{Edit, Form, ImportError, Imported, last_applied, preserved};
+use boss_kubernetes::{Edit, Form, Imported, last_applied, preserved};
 use boss_policy::Operation as Verb;
 use boss_proto::{
     key::Key,
@@ -11,16 +11,15 @@ use boss_proto::{
     v1::{FieldValidation, KubernetesPatch, Object, PatchRequest, kubernetes_patch::Type},
 };
 use boss_raft::{ApplyVersion, state::Record};
+use boss_server_access::error::Refusal;
 use serde_json::Value;
 
 use super::{
-    AdmissionContext, Invalid, Refusal,
+    AdmissionContext,
     merge::{Manager, ServerSideApply, check_manager},
     phases::PendingOperation,
 };
 
-/// The field reported for a malformed body, which the REST API maps to status 400.
-const BODY_FIELD: &str = "kubernetes.body";
 /// The policy name under which the warnings are recorded.
 const WARNING_SOURCE: &str = "system:fields";
 
@@ -49,7 +48,7 @@ impl AdmissionContext<'_> {
             let hint = format!("use {}", Form::preferred(key.kind).api_version());
             Refusal::invalid("kubernetes.apiVersion", format!("has no {}", key.kind), hint)
         })?;
-        let body = manifest::value_from_json(&patch.body).map_err(malformed)?;
+        let body = manifest::value_from_json(&patch.body).map_err(Refusal::malformed)?;
         let edit = match patch.r#type() {
             Type::Apply
                 if !request.status
@@ -157,7 +156,10 @@ impl AdmissionContext<'_> {
             imported.unknown.iter().map(|path| format!("unknown field {path:?}")).collect();
         match patch.field_validation() {
             FieldValidation::Strict if !unknown.is_empty() => {
-                return Err(malformed(format!("strict decoding error: {}", unknown.join(", "))));
+                return Err(Refusal::malformed(format!(
+                    "strict decoding error: {}",
+                    unknown.join(", ")
+                )));
             }
             FieldValidation::Ignore => unknown.clear(),
             FieldValidation::Strict | FieldValidation::Warn => {}
@@ -230,27 +232,5 @@ pub(super) fn check_key(key: &Key, object: &Object) -> Result<(), Refusal> {
 }
 
 fn key_mismatch() -> Refusal {
-    malformed("the name and namespace of the object must match the request")
-}
-
-pub(super) fn malformed(problem: impl ToString) -> Refusal {
-    Refusal::invalid(BODY_FIELD, problem.to_string(), "")
-}
-
-impl From<ImportError> for Refusal {
-    fn from(error: ImportError) -> Self {
-        let invalid = |field: boss_proto::kubernetes::Field| Invalid {
-            field: field.path,
-            problem: field.problem,
-            hint: String::new(),
-            reason: None,
-        };
-        match error {
-            ImportError::Malformed(problem) => malformed(problem),
-            ImportError::Refused(fields) => {
-                Self::Invalid(fields.into_iter().map(invalid).collect())
-            }
-            ImportError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
-        }
-    }
+    Refusal::malformed("the name and namespace of the object must match the request")
 }

@@ -3,9 +3,10 @@
 
 use boss_proto::{key::Key, v1::Lease};
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_server_access::error::Refusal;
 use pbjson_types::Timestamp;
 
-use super::{AdmissionContext, Refusal};
+use super::AdmissionContext;
 
 impl AdmissionContext<'_> {
     /// Sets the renewal time of a lease.

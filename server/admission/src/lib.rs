@@ -3,6 +3,10 @@
 //!
 //! `phases` splits a write into mutation, validation and finalization. `change` lists the steps of
 //! each phase, and `handlers` those that are specific to a kind.
+//!
+//! It knows neither the write path nor the controllers, which both call it.
+
+#![warn(missing_docs)]
 
 mod accounts;
 mod autoscalers;
@@ -11,15 +15,16 @@ mod built_in;
 mod change;
 mod checks;
 mod collection;
-pub(crate) mod custom;
+pub mod custom;
 mod ephemeral_containers;
 mod escalation;
-pub(crate) mod events;
+pub mod events;
 mod exec_user;
 mod fast_sandbox;
 mod handlers;
 mod ignored;
-pub(crate) mod image_keys;
+pub mod image_keys;
+pub mod impersonation;
 mod ingresses;
 mod inodes;
 mod kubernetes;
@@ -30,42 +35,41 @@ mod merge;
 mod metadata;
 mod names;
 mod network_change;
-pub(crate) mod network_encryption;
+pub mod network_encryption;
 mod network_policies;
 mod node_name;
 mod node_restriction;
 mod owners;
-pub(crate) mod phases;
+mod phases;
 mod pid_one;
 mod pod_phase;
 mod pod_security;
 mod pod_times;
 mod policies;
-pub(crate) mod pools;
-pub(crate) mod priority;
+pub mod pools;
+pub mod priority;
 mod queue;
-mod refusal;
 mod resize;
 mod revocations;
-pub(crate) mod role_confirmation;
+pub mod role_confirmation;
 mod run_state;
-pub(crate) mod runtime;
+pub mod runtime;
 mod sandbox_access;
 mod secrets;
 mod selector_overlap;
 mod services;
-pub(crate) mod shared_network;
+mod shared_network;
 mod snapshots;
 mod storage;
 mod storage_snapshots;
-pub(crate) mod subresources;
+pub mod subresources;
 mod successors;
-pub(crate) mod token_secrets;
+pub mod token_secrets;
 mod txn;
-pub(crate) mod unimplemented;
-pub(crate) mod upgrade;
+mod unimplemented;
+pub mod upgrade;
 mod validate;
-pub(crate) mod webhooks;
+pub mod webhooks;
 mod write;
 
 use std::{cell::RefCell, sync::Arc};
@@ -84,39 +88,35 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, View, credentials::revokes_own_credential, rbac::Attributes},
 };
+use boss_server_access::{
+    auth::{Identity, SERVERS_GROUP},
+    error::Refusal,
+    sealing::Sealer,
+};
+use boss_server_objects::ingress;
 use prost::Message;
 
-pub use boss_kubernetes::apply::Conflict;
-
-pub use self::{
-    checks::Report,
-    collection::{Collection, collect},
-    policies::Policies,
-    refusal::{Invalid, Refusal},
-    revocations::{REVOCATION_MARGIN, covers_revocation, keep_later_expiry},
-    webhooks::Calls,
-    write::Write,
-};
-pub(crate) use self::{
-    escalation::check_exec, exec_user::ExecUser, sandbox_access::check_port_access,
-};
 use self::{
+    checks::Report,
     handlers::{Request, handler},
     merge::Manager,
     phases::PendingOperation,
     policies::PolicyRequest,
 };
-use crate::{
-    auth::{Identity, SERVERS_GROUP},
-    sealing::Sealer,
+pub use self::{
+    collection::{Collection, collect},
+    escalation::check_exec,
+    exec_user::ExecUser,
+    policies::Policies,
+    revocations::{REVOCATION_MARGIN, covers_revocation, keep_later_expiry},
+    sandbox_access::check_port_access,
+    write::Write,
 };
 
 /// The namespace of objects whose manifest does not specify one.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The namespace of Boss's own objects.
-pub const SYSTEM_NAMESPACE: &str = "boss-system";
 /// The built-in namespaces that Kubernetes clients expect.
-pub(crate) const KUBERNETES_NAMESPACES: [&str; 2] = ["kube-public", "kube-system"];
+pub const KUBERNETES_NAMESPACES: [&str; 2] = ["kube-public", "kube-system"];
 
 /// Inputs that the leader supplies, so that admission itself needs neither a clock nor randomness.
 #[derive(Clone, Copy)]
@@ -132,9 +132,9 @@ pub struct LeaderInputs<'a> {
     /// Unseals stored Secrets that are being changed, and seals the proposed ones.
     pub sealer: &'a Sealer,
     /// The settings that determine which Ingresses are served; `None` without an Ingress listener.
-    pub ingress: Option<&'a crate::ingress::Settings>,
+    pub ingress: Option<&'a ingress::Settings>,
     /// The responses of webhooks. If `None`, a write that needs one is refused as pending.
-    pub webhooks: Option<&'a Calls>,
+    pub webhooks: Option<&'a webhooks::Calls>,
     /// Whether the server has derived the new pod from an admitted one.
     pub is_fork: bool,
 }

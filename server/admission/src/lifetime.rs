@@ -13,8 +13,9 @@ use boss_proto::{
     v1::{Expiry, Pod, PodSpec},
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal, Report};
+use super::{AdmissionContext, Report};
 
 /// The latest time that RFC 3339 can represent.
 const UNIX_SECONDS_MAX: i64 = 253_402_300_799;

@@ -2,7 +2,7 @@
 //! claims. Pure. Changing a range advances the namespace's admission epoch, so that apply sends a
 //! concurrent write back through admission.
 
-pub(super) mod bounds;
+pub(crate) mod bounds;
 
 use boss_proto::{
     key::Key,
@@ -92,7 +92,7 @@ fn range(object: &Object) -> Option<&LimitRange> {
     }
 }
 
-fn spec(object: &Object) -> Option<&PodSpec> {
+pub(crate) fn spec(object: &Object) -> Option<&PodSpec> {
     match &object.body {
         Some(Body::Pod(pod)) => pod.spec.as_ref(),
         _ => None,

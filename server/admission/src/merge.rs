@@ -13,13 +13,14 @@ use boss_proto::{
     v1::{ApplyRequest, ManagedFields, Object, PatchRequest, object::Body},
 };
 use boss_raft::state::{Record, rbac::Attributes};
+use boss_server_access::error::Refusal;
 use pbjson_types::Timestamp;
 use prost::Message;
 use serde_json::Value;
 
 use super::{
-    AdmissionContext, Refusal, checks, custom::run_step, kubernetes, metadata,
-    phases::PendingOperation, secrets, take_object,
+    AdmissionContext, checks, custom::run_step, kubernetes, metadata, phases::PendingOperation,
+    secrets, take_object,
 };
 
 /// The field manager that owns the fields changed by a write.
@@ -40,13 +41,13 @@ impl Manager {
 /// A server-side apply.
 pub(super) struct ServerSideApply<'a> {
     /// The manifest, in Boss's form.
-    pub manifest: Value,
-    pub manager: &'a str,
-    pub force: bool,
+    pub(crate) manifest: Value,
+    pub(crate) manager: &'a str,
+    pub(crate) force: bool,
     /// Whether the manifest was sent in Kubernetes' form and still lacks the defaults of that form.
-    pub is_kubernetes: bool,
+    pub(crate) is_kubernetes: bool,
     /// The new value of kubectl's last-applied annotation, if the object has one.
-    pub last_applied: Option<String>,
+    pub(crate) last_applied: Option<String>,
 }
 
 impl AdmissionContext<'_> {

@@ -11,8 +11,9 @@ use boss_raft::state::{
     Digest,
     requests::{RequestKey, RequestLookup},
 };
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, DEFAULT_NAMESPACE, Refusal};
+use super::{AdmissionContext, DEFAULT_NAMESPACE};
 
 const SUFFIX_LEN: usize = 5;
 /// Has no vowels or look-alike characters, so that suffixes form no words and are not misread.

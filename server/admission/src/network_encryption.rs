@@ -12,8 +12,10 @@ use boss_proto::{
     v1::{Namespace, NetworkEncryption, Node},
 };
 use boss_raft::{ApplyVersion, state::View};
+use boss_server_access::error::Refusal;
+use boss_server_objects::SYSTEM_NAMESPACE;
 
-use super::{AdmissionContext, Refusal, Report, SYSTEM_NAMESPACE};
+use super::{AdmissionContext, Report};
 
 const MODE: &str = "boss.dev/network-encryption";
 const WIREGUARD: &str = "wireguard";
@@ -22,11 +24,11 @@ const KEY_LIFETIME_DEFAULT: Duration = Duration::from_secs(24 * 3_600);
 const KEY_LIFETIME_MIN: Duration = Duration::from_secs(30);
 const KEY_BYTES: usize = 32;
 /// The refusal that an older agent logs.
-pub(crate) const AGENT_TOO_OLD: &str =
+pub const AGENT_TOO_OLD: &str =
     "the cluster encrypts pod traffic, which this agent does not support: upgrade boss-node";
 
 /// Returns the setting; `None` if pod traffic is not encrypted.
-pub(crate) fn setting(view: &View) -> Option<NetworkEncryption> {
+pub fn setting(view: &View) -> Option<NetworkEncryption> {
     let namespace = view.get(&Key::cluster(Kind::Namespace, SYSTEM_NAMESPACE))?;
     let annotations = &namespace.metadata().annotations;
     let is_supported = view.apply_version() >= ApplyVersion::WITH_EXTENSIONS;

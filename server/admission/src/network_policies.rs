@@ -7,9 +7,9 @@ use boss_proto::{
     v1::{NetworkPolicy, Pod},
 };
 use boss_raft::state::feasible::selects;
+use boss_server_objects::network_policy::{has_host_network, ignores_policies};
 
 use super::AdmissionContext;
-use crate::network_policy::{has_host_network, ignores_policies};
 
 /// The policy name under which the warnings are recorded.
 const WARNING_SOURCE: &str = "system:network-policies";

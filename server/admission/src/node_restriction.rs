@@ -7,11 +7,8 @@ use boss_proto::{
     kind::Kind,
     v1::{self, Object, object::Body},
 };
-
 use boss_raft::state::{View, quota::QuotaResource};
-
-use super::Refusal;
-use crate::auth::Identity;
+use boss_server_access::{auth::Identity, error::Refusal};
 
 /// The prefix of labels that only Boss and operators may set on a node, not its agent.
 const RESERVED_LABELS: &str = "boss.dev/";

@@ -9,8 +9,9 @@ use boss_proto::{
     v1::{Object, OwnerReference},
 };
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal, built_in, checks::Report};
+use super::{AdmissionContext, built_in, checks::Report};
 
 /// Checks new references only. Those that the stored object already has are accepted.
 pub(super) fn check(

@@ -5,12 +5,12 @@ use std::cell::RefCell;
 
 use boss_proto::raft::v1::{Caller, Operation, Txn, operation::Action};
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Refusal};
 
 use super::{
-    AdmissionContext, LeaderInputs, Refusal, Write, change::Change, check_credential, checks,
+    AdmissionContext, LeaderInputs, Write, change::Change, check_credential, checks,
     txn::map_branch,
 };
-use crate::auth::Identity;
 
 /// A write after authorization, defaults and mutating policies. Its objects may still be invalid.
 pub(crate) struct Mutated(PendingWrite);

@@ -6,8 +6,9 @@ use boss_proto::{
     references,
     v1::{Object, PodSpec},
 };
+use boss_server_objects::pods::NATIVE_PROVIDER;
 
-use super::{AdmissionContext, runtime::min_isolation, unimplemented::NATIVE_PROVIDER};
+use super::{AdmissionContext, runtime::min_isolation};
 
 impl AdmissionContext<'_> {
     /// Fills in the defaults. `init` stays as written if the pod needs a provider that always has

@@ -1,8 +1,7 @@
 //! Sets the transition times of pod conditions from the leader's clock. Rollouts compare these
 //! times with that clock, and node clocks may be hours off.
 
-use boss_proto::{intent::PodPhase, v1::Pod};
-use pbjson_types::Timestamp;
+use boss_proto::{intent::PodPhase, lifetime::timestamp, v1::Pod};
 
 use super::AdmissionContext;
 
@@ -46,11 +45,6 @@ fn is_terminated(pod: &Pod) -> bool {
     PodPhase::of(pod).is_terminal()
 }
 
-fn timestamp(unix_ms: u64) -> Timestamp {
-    let seconds = i64::try_from(unix_ms / 1_000).unwrap_or(i64::MAX);
-    Timestamp { seconds, nanos: (unix_ms % 1_000) as i32 * 1_000_000 }
-}
-
 #[cfg(test)]
 mod tests {
     use boss_proto::{manifest, object::Resource};
@@ -66,7 +60,7 @@ mod tests {
         let condition = |name: &str| boss_proto::v1::Condition {
             r#type: name.to_owned(),
             status: ready.to_owned(),
-            last_transition_time: Some(Timestamp { seconds: since_s, nanos: 0 }),
+            last_transition_time: Some(pbjson_types::Timestamp { seconds: since_s, nanos: 0 }),
             ..Default::default()
         };
         pod.status.as_mut().unwrap().conditions = vec![condition("Initialized"), condition(READY)];

@@ -15,11 +15,12 @@ use boss_proto::{
     v1::{ConfigMap, Namespace, Object, Pod, PodSpec, object::Body},
 };
 use boss_raft::state::{Record, View};
-
-use super::{
-    AdmissionContext, Refusal, checks::Report, limits::Limits, metadata, pod_security, secrets,
+use boss_server_access::{
+    auth::{NODES_GROUP, Role, SERVERS_GROUP},
+    error::Refusal,
 };
-use crate::auth::{NODES_GROUP, Role, SERVERS_GROUP};
+
+use super::{AdmissionContext, checks::Report, limits::Limits, metadata, pod_security, secrets};
 
 /// A cache of compiled policies. Clones share the cache.
 #[derive(Debug, Clone, Default)]

@@ -21,14 +21,14 @@ use boss_proto::{
     wire::Wire,
 };
 use boss_raft::state::{Digest, Record, View, feasible::HOSTNAME_LABEL, pools, rbac::Attributes};
+use boss_server_access::{auth::Identity, error::Refusal};
+use boss_server_objects::{network_policy::claims, nodes};
 use prost::Message;
 
-pub(crate) use self::{inputs::is_policy_params, warm::CONTROLLER};
+pub use self::{inputs::is_policy_params, warm::CONTROLLER};
 use super::{
-    AdmissionContext, DEFAULT_NAMESPACE, LeaderInputs, Refusal, check_credential, checks, names,
-    runtime,
+    AdmissionContext, DEFAULT_NAMESPACE, LeaderInputs, check_credential, checks, names, runtime,
 };
-use crate::auth::Identity;
 
 /// The maximum length of a caller-chosen request id.
 const ID_BYTES_MAX: usize = 256;
@@ -38,26 +38,26 @@ const SUFFIX_LEN: usize = 6;
 const AVOIDED_NODES_MAX: usize = 32;
 
 /// The outstanding claims of one request.
-pub(crate) struct Claims<'a> {
+pub struct Claims<'a> {
     /// The claim request.
-    pub(crate) request: &'a ClaimRequest,
+    pub request: &'a ClaimRequest,
     /// The indexes of the outstanding claims within the request.
-    pub(crate) indexes: &'a [u32],
+    pub indexes: &'a [u32],
     /// The nodes whose heartbeats are overdue at the leader.
-    pub(crate) silent_nodes: &'a BTreeSet<String>,
+    pub silent_nodes: &'a BTreeSet<String>,
 }
 
 /// Returns the key of the pool that a request names.
 #[must_use]
-pub(crate) fn pool_key(request: &ClaimRequest) -> Key {
+pub fn pool_key(request: &ClaimRequest) -> Key {
     let namespace = Some(&*request.namespace).filter(|namespace| !namespace.is_empty());
     Key::new(Kind::SandboxPool, namespace.unwrap_or(DEFAULT_NAMESPACE), &*request.pool)
 }
 
 /// Returns the value of [`TEMPLATE_LABEL`] for the pool's current pods. The hash covers the
-/// template, the namespace's minimum isolation and the pool's [`inputs`], so changing any of them
+/// template, the namespace's minimum isolation and the pool's `inputs`, so changing any of them
 /// replaces the unclaimed pods.
-pub(crate) fn template_hash(view: &View, pool: &Record) -> String {
+pub fn template_hash(view: &View, pool: &Record) -> String {
     let template = pool.object.template().map(Wire::to_vec).unwrap_or_default();
     let min_isolation = runtime::min_isolation(view, &pool.key.namespace);
     let versions = inputs::versions(view, pool);
@@ -87,7 +87,7 @@ fn pod_from_template(pool: &Record) -> Pod {
 }
 
 /// An unclaimed pod of the pool, with this template hash.
-pub(crate) fn warm_pod(pool: &Record, hash: &str) -> Pod {
+pub fn warm_pod(pool: &Record, hash: &str) -> Pod {
     let mut pod = pod_from_template(pool);
     let metadata = pod.metadata.get_or_insert_default();
     metadata.labels.insert(TEMPLATE_LABEL.to_owned(), hash.to_owned());
@@ -104,7 +104,7 @@ pub(crate) fn warm_pod(pool: &Record, hash: &str) -> Pod {
 }
 
 /// Returns the operations for as many of the claims as fit into one log entry, and at least one.
-pub(crate) fn admit(
+pub fn admit(
     view: &View,
     identity: &Identity,
     claims: &Claims<'_>,
@@ -225,9 +225,9 @@ impl AdmissionContext<'_> {
             .filter_map(|pod| silent_nodes.get(&references::spec_of(&pod.object)?.node_name));
         let silent_nodes = nodes.collect::<BTreeSet<_>>().into_iter().cloned().collect();
         let warm = pools::pods_of_template(self.view, pool, &template_hash).next();
-        let needs_new_pod = warm.zip(pod.as_ref()).is_some_and(|(warm, claimed)| {
-            crate::network_policy::claims::revokes_access(self.view, warm, claimed)
-        });
+        let needs_new_pod = warm
+            .zip(pod.as_ref())
+            .is_some_and(|(warm, claimed)| claims::revokes_access(self.view, warm, claimed));
         // An empty hash matches no warm pod, which forces a cold start.
         let template_hash = if needs_new_pod { String::new() } else { template_hash };
         let claim = Claim {
@@ -256,11 +256,8 @@ impl AdmissionContext<'_> {
 /// for such a node.
 fn avoid_unresponsive_nodes(view: &View, pod: &mut Pod, silent_nodes: &BTreeSet<String>) {
     let is_ready = |name: &&String| {
-        let node =
-            view.get(&Key::new(Kind::Node, "", name.as_str())).and_then(|record| record.node());
-        let mut conditions =
-            node.iter().flat_map(|node| &node.status).flat_map(|status| &status.conditions);
-        conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
+        let node = view.get(&Key::cluster(Kind::Node, name.as_str()));
+        node.and_then(|record| record.node()).is_some_and(nodes::is_ready)
     };
     let values: Vec<String> =
         silent_nodes.iter().filter(is_ready).take(AVOIDED_NODES_MAX).cloned().collect();

@@ -9,11 +9,12 @@ use boss_proto::{
     v1::{Object, Pod, PodSpec, PriorityClass},
 };
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal, checks::Report};
+use super::{AdmissionContext, checks::Report};
 
 /// The built-in classes, which rank above all user-defined ones.
-pub(crate) const BUILT_IN: [(&str, i32, &str); 2] = [
+pub const BUILT_IN: [(&str, i32, &str); 2] = [
     ("system-cluster-critical", 2_000_000_000, "For system pods that are critical to the cluster."),
     ("system-node-critical", 2_000_001_000, "For system pods that are critical to their node."),
 ];

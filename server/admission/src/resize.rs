@@ -15,8 +15,9 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, qos_class_of},
 };
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal, Report, merge::Manager, phases::PendingOperation};
+use super::{AdmissionContext, Report, merge::Manager, phases::PendingOperation};
 
 pub(super) const SUBRESOURCE: &str = "resize";
 

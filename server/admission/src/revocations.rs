@@ -15,9 +15,11 @@ use boss_raft::state::{
     credentials::revokes_own_credential,
     rbac::{Attributes, service_account_of},
 };
+use boss_server_access::error::Refusal;
+use boss_server_objects::timestamp_at;
 use pbjson_types::Timestamp;
 
-use super::{AdmissionContext, Refusal};
+use super::AdmissionContext;
 
 /// The longest lifetime of any credential that the cluster issues.
 const CREDENTIAL_LIFETIME_MAX: Duration = BOOTSTRAP_TOKEN_LIFETIME_MAX;
@@ -119,10 +121,10 @@ impl AdmissionContext<'_> {
             // Ignore the caller's expiry: the token may be stolen, and the thief may want it to
             // become valid again. The token's own expiry is not enough either, because another
             // token of the same login may be valid for longer.
-            spec.expires_at = Some(timestamp(self.identity.id_expires_at));
+            spec.expires_at = Some(timestamp_at(self.identity.id_expires_at));
         } else if spec.expires_at.is_none() || !spec.certificate_serial.is_empty() {
             // A renewal of the certificate may be valid for longer than the certificate itself.
-            let longest = timestamp(now.saturating_add(CREDENTIAL_LIFETIME_MAX.as_secs()));
+            let longest = timestamp_at(now.saturating_add(CREDENTIAL_LIFETIME_MAX.as_secs()));
             // The previous leader's clock may have been ahead.
             spec.expires_at =
                 later_timestamp(Some(longest), stored.and_then(|stored| stored.expires_at));
@@ -176,8 +178,4 @@ fn is_same_subject(left: &str, right: &str) -> bool {
         (Some((left, _)), Some((right, _))) => left == right,
         _ => left == right,
     }
-}
-
-fn timestamp(seconds: u64) -> Timestamp {
-    Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanos: 0 }
 }

@@ -10,12 +10,12 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, View, rbac::Attributes},
 };
+use boss_server_access::{auth::Identity, error::Refusal};
 
-use super::{AdmissionContext, Refusal, check_port_access};
-use crate::auth::Identity;
+use super::{AdmissionContext, check_port_access};
 
 /// With the value `true`, lets a role or binding from before the upgrade take effect.
-pub(crate) const CONFIRMED: &str = "boss.dev/confirmed";
+pub const CONFIRMED: &str = "boss.dev/confirmed";
 const SUBRESOURCES: [(Kind, &str); 3] =
     [(Kind::Pod, "proxy"), (Kind::Service, "proxy"), (Kind::Pod, "ephemeralcontainers")];
 
@@ -45,11 +45,7 @@ impl AdmissionContext<'_> {
 }
 
 /// Rejects a request that only unconfirmed roles allow. It does not replace authorization.
-pub(crate) fn check(
-    view: &View,
-    identity: &Identity,
-    attributes: &Attributes<'_>,
-) -> Result<(), Refusal> {
+pub fn check(view: &View, identity: &Identity, attributes: &Attributes<'_>) -> Result<(), Refusal> {
     let caller = identity.caller();
     let roles: Vec<_> =
         view.rules().granted_rules_for(&caller, attributes).map(|rule| rule.source).collect();

@@ -11,8 +11,9 @@ use boss_proto::{
     v1::{Pod, Provider},
 };
 use boss_raft::state::{Record, annotations};
+use boss_server_objects::pods;
 
-use super::{AdmissionContext, Report, shared_network};
+use super::{AdmissionContext, Report};
 
 impl AdmissionContext<'_> {
     /// Rejects a new run state that the provider of a bound pod does not support.
@@ -66,7 +67,7 @@ impl AdmissionContext<'_> {
         } else if let Some(obstacle) = pod.spec.as_ref().and_then(hibernation::obstacle) {
             (obstacle.to_owned(), "suspend or stop it instead")
         } else if let Some(obstacle) =
-            stored.and_then(|stored| shared_network::obstacle(self.view, stored))
+            stored.and_then(|stored| pods::shared_network_obstacle(self.view, stored))
         {
             (obstacle, "stop that pod first")
         } else if !provider.is_some_and(|provider| feature.is_offered_by(provider)) {

@@ -23,7 +23,7 @@ use super::{AdmissionContext, checks::Report, policies::PolicyRequest, validate}
 pub(crate) const MIN_ISOLATION_LABEL: &str = "boss.dev/min-isolation";
 
 /// The built-in RuntimeClasses, with their handlers and isolation.
-pub(crate) const BUILT_IN: [(&str, &str, Isolation); 2] =
+pub const BUILT_IN: [(&str, &str, Isolation); 2] =
     [("docker", "docker", Isolation::Namespaced), ("gvisor", "runsc", Isolation::RuntimeSandboxed)];
 
 /// The typical memory overhead of the guest kernel and QEMU. The kernel's page tables and

@@ -3,17 +3,13 @@
 use boss_client::proxy::PublicPorts;
 use boss_proto::{annotations, key::Key, kind::Kind, v1::ObjectMeta};
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{auth::Identity, error::Refusal};
 
-use super::{AdmissionContext, Refusal, authorize, check_exec};
-use crate::auth::Identity;
+use super::{AdmissionContext, authorize, check_exec};
 
 /// Requires the permissions of a port forward, because a port on a pod's loopback interface may be
 /// a shell or a debugger. The object need not exist.
-pub(crate) fn check_port_access(
-    view: &View,
-    identity: &Identity,
-    key: &Key,
-) -> Result<(), Refusal> {
+pub fn check_port_access(view: &View, identity: &Identity, key: &Key) -> Result<(), Refusal> {
     if key.kind == Kind::Service {
         authorize(view, identity, &Attributes::for_object("get", key))?;
         let pods = Attributes::for_collection("create", Kind::Pod, &key.namespace);

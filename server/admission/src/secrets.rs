@@ -11,10 +11,11 @@ use boss_proto::{
     v1::{Object, Secret, object::Body},
 };
 use boss_raft::state::{Record, rbac::Attributes};
+use boss_server_access::error::Refusal;
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::{AdmissionContext, Refusal, Report, merge::Manager};
+use super::{AdmissionContext, Report, merge::Manager};
 
 /// The fields in which manifests and patches set values.
 const VALUE_FIELDS: [&str; 3] = ["data", "stringData", "string_data"];

@@ -3,17 +3,17 @@
 
 use boss_proto::{
     features::Feature,
-    hibernation,
-    intent::{PodPhase, RunState, SandboxClass},
+    intent::SandboxClass,
     key::Key,
     kind::Kind,
     shared_network, sysctls,
     v1::{Network, Pod, PodSpec},
 };
 use boss_raft::state::{Record, View};
+use boss_server_access::{auth::Role, error::Refusal};
+use boss_server_objects::network_policy::has_own_network;
 
-use super::{AdmissionContext, Refusal, Report, sandbox_access::check_port_access};
-use crate::{auth::Role, network_policy::has_own_network};
+use super::{AdmissionContext, Report, sandbox_access::check_port_access};
 
 const FIELD: &str = "spec.network.owner";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -120,19 +120,4 @@ pub(super) fn owner_of<'v>(view: &'v View, namespace: &str, spec: &PodSpec) -> O
     let reference = shared_network::owner(spec)?;
     let owner = view.get(&Key::new(Kind::Pod, namespace, &*reference.name))?;
     (owner.metadata().uid == reference.uid).then_some(&**owner)
-}
-
-/// Explains which running pod would be disconnected if this one hibernated or moved.
-pub(crate) fn obstacle(view: &View, owner: &Record) -> Option<String> {
-    let has_joined = |pod: &Pod| {
-        let reference = shared_network::owner(pod.spec.as_ref()?)?;
-        let is_active = !PodPhase::of(pod).is_terminal()
-            && hibernation::run_state(pod) != Some(RunState::Stopped);
-        (is_active && reference.uid == owner.metadata().uid).then_some(())
-    };
-    let node = owner.bound_to()?;
-    let joined = view.pods_on_node(&node).find(|other| {
-        other.key.namespace == owner.key.namespace && other.inspect_pod(has_joined).is_some()
-    })?;
-    Some(format!("pod {} uses its network", joined.key.name))
 }

@@ -18,12 +18,13 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, rbac::Attributes},
 };
-
-use super::{AdmissionContext, Refusal, Report, check_exec};
-use crate::{
-    controllers::workloads::snapshots::stored::Placement,
+use boss_server_access::error::Refusal;
+use boss_server_objects::{
+    snapshots::Placement,
     uses::{Use, Uses},
 };
+
+use super::{AdmissionContext, Report, check_exec};
 
 impl AdmissionContext<'_> {
     /// Rejects snapshot images in a pod or template until all servers support them.

@@ -9,8 +9,9 @@ use boss_proto::{
     v1::{PersistentVolumeClaim, StorageSnapshot, StorageSnapshotSpec},
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Refusal, Report, check_exec};
+use super::{AdmissionContext, Report, check_exec};
 
 impl AdmissionContext<'_> {
     /// Binds a new snapshot to its source, and keeps the spec of a stored one.

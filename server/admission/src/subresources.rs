@@ -24,7 +24,7 @@ const WARNING_SOURCE: &str = "system:roles";
 
 /// Returns whether any request is authorized against this subresource. The resource `*` matches
 /// every kind.
-pub(crate) fn is_known_subresource(resource: &str, subresource: &str) -> bool {
+pub fn is_known_subresource(resource: &str, subresource: &str) -> bool {
     let has_subresource = |kind: Kind| match subresource {
         "status" => kind.has_status(),
         "scale" => kind.has_scale(),

@@ -6,12 +6,10 @@ use boss_proto::{
     object::Resource,
     v1::{CreateRequest, Object, Pod},
 };
+use boss_server_access::{auth::Identity, error::Refusal};
+use boss_server_objects::derived_pod::{self, Derivation};
 
-use super::{AdmissionContext, Refusal, Write, admit};
-use crate::{
-    auth::Identity,
-    derived_pod::{self, Derivation},
-};
+use super::{AdmissionContext, Write, admit};
 
 /// The controller that creates the successor.
 const CONTROLLER: &str = "lifetimes";

@@ -44,9 +44,9 @@ use boss_raft::{
     ApplyVersion,
     state::{Outcome, Position, State, apply},
 };
+use boss_server_access::auth::{AUTHENTICATED_GROUP, NODES_GROUP, Role};
 
 use super::*;
-use crate::auth::{AUTHENTICATED_GROUP, NODES_GROUP, Role};
 
 /// Parses manifests that omit `apiVersion`, as all in these tests do.
 fn parse(manifests: &str) -> Vec<Object> {

@@ -8,7 +8,7 @@ use super::AdmissionContext;
 
 const TYPE: &str = "kubernetes.io/service-account-token";
 /// Pins the account once a token is issued.
-pub(crate) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 impl AdmissionContext<'_> {

@@ -14,9 +14,10 @@ use boss_proto::{
     },
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
 
 use super::{
-    AdmissionContext, Refusal, Write, checks,
+    AdmissionContext, Write, checks,
     phases::{PendingAction, PendingOperation},
 };
 

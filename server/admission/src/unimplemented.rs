@@ -3,14 +3,11 @@
 
 use boss_proto::{
     features,
-    intent::{ArtifactType, Isolation, NetworkMode, SandboxClass},
+    intent::{ArtifactType, NetworkMode, SandboxClass},
     quantity::Amounts,
     v1::PodSpec,
 };
-
-/// The built-in container provider, the only one that supports host devices and named seccomp
-/// profiles.
-pub(super) const NATIVE_PROVIDER: &str = "container";
+use boss_server_objects::pods::{class, has_unsupported_host_devices, is_native_container};
 
 /// Returns the pod's unimplemented fields. The value is included if other values are supported.
 pub(super) fn fields(spec: &PodSpec) -> Vec<String> {
@@ -53,27 +50,4 @@ pub(super) fn fields(spec: &PodSpec) -> Vec<String> {
             .push("spec.security.hostDevices outside of the built-in container runtime".to_owned());
     }
     fields
-}
-
-/// Whether the pod requests host devices that its provider cannot expose. A process can access all
-/// devices of its host.
-pub(crate) fn has_unsupported_host_devices(spec: &PodSpec) -> bool {
-    spec.security.as_ref().is_some_and(|security| !security.host_devices.is_empty())
-        && !is_process(spec)
-        && !is_native_container(spec)
-}
-
-fn is_native_container(spec: &PodSpec) -> bool {
-    class(spec) == Some(SandboxClass::Container)
-        && ["", NATIVE_PROVIDER].contains(&spec.runtime_handler.as_str())
-        && !spec.isolation.parse().is_ok_and(|floor: Isolation| floor > Isolation::Namespaced)
-}
-
-fn is_process(spec: &PodSpec) -> bool {
-    class(spec) == Some(SandboxClass::Process)
-}
-
-/// Returns the sandbox class, applying the default, because a pod template has no defaults yet.
-fn class(spec: &PodSpec) -> Option<SandboxClass> {
-    boss_proto::defaults::class_of(spec).ok()
 }

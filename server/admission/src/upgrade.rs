@@ -10,9 +10,9 @@ use boss_proto::{
     v1::{DaemonSet, Object, ResourceQuota, Secret, object::Body, txn_operation::Operation},
 };
 use boss_raft::{ApplyVersion, state::quota::QuotaResource};
+use boss_server_access::{auth::Identity, error::Refusal};
 
-use super::{AdmissionContext, Refusal, Write};
-use crate::auth::Identity;
+use super::{AdmissionContext, Write};
 
 /// The maximum number of fields listed in one error.
 const LISTED_MAX: usize = 8;
@@ -86,7 +86,7 @@ pub(super) fn size_not_yet_supported(subject: &str, bytes: usize) -> Refusal {
 /// Checks a write for unsupported fields before it is forwarded, because an older leader would drop
 /// them silently. Manifests and patches are text, in which the leader itself rejects unknown
 /// fields.
-pub(crate) fn check_before_forwarding(
+pub fn check_before_forwarding(
     version: ApplyVersion,
     identity: &Identity,
     write: &Write,

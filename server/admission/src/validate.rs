@@ -1,29 +1,29 @@
 //! The field checks that the handlers call. Every error names the invalid field.
 
-pub(super) mod autoscaler;
-pub(super) mod basic_kinds;
-pub(super) mod build;
-pub(super) mod disruption_budget;
+pub(crate) mod autoscaler;
+pub(crate) mod basic_kinds;
+pub(crate) mod build;
+pub(crate) mod disruption_budget;
 pub(super) mod extended_resources;
-pub(super) mod image_pulls;
-pub(super) mod ingress;
-pub(super) mod limits;
-pub(super) mod network_policy;
-pub(super) mod node;
-pub(super) mod pod;
-pub(super) mod policy;
-pub(super) mod pool;
-pub(super) mod quota;
-pub(super) mod rbac;
-pub(super) mod revocation;
-pub(super) mod runtime_class;
-pub(super) mod secret;
-pub(super) mod service;
-pub(super) mod stateful_set;
-pub(super) mod storage;
-pub(super) mod validating_policy;
-pub(super) mod webhook;
-pub(super) mod workload;
+pub(crate) mod image_pulls;
+pub(crate) mod ingress;
+pub(crate) mod limits;
+pub(crate) mod network_policy;
+pub(crate) mod node;
+pub(crate) mod pod;
+pub(crate) mod policy;
+pub(crate) mod pool;
+pub(crate) mod quota;
+pub(crate) mod rbac;
+pub(crate) mod revocation;
+pub(crate) mod runtime_class;
+pub(crate) mod secret;
+pub(crate) mod service;
+pub(crate) mod stateful_set;
+pub(crate) mod storage;
+pub(crate) mod validating_policy;
+pub(crate) mod webhook;
+pub(crate) mod workload;
 
 use std::collections::BTreeSet;
 

@@ -1,15 +1,15 @@
 //! Admission webhooks. Admission stays pure: when it lacks a webhook's response, it records the
-//! call in [`Calls`] and fails with [`Refusal::WebhookPending`]. [`crate::webhooks`] then makes the
+//! call in [`Calls`] and fails with [`Refusal::WebhookPending`]. The write path then makes the
 //! call and runs admission again. A caller that does not do so cannot bypass a webhook.
 //!
 //! ValidatingAdmissionPolicies get the same requests, just before the validating webhooks.
 
-pub(super) mod bindings;
+pub(crate) mod bindings;
 mod calls;
 mod matching;
 mod once;
 mod policies;
-pub(super) mod program;
+pub(crate) mod program;
 mod response;
 mod review;
 mod token_volume;
@@ -21,17 +21,20 @@ use boss_proto::{
     v1::{Object, ObjectMeta},
 };
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Refusal};
 use serde_json::{Value, json};
 
-pub use self::calls::Calls;
 pub(super) use self::once::{first_container, keep_default_container};
+pub use self::{
+    calls::{Call, Calls, Conditions, Response},
+    matching::{Operation, any_rule_matches, are_configured, has_reviewers},
+};
 pub(crate) use self::{
-    calls::{Call, Conditions, Response, VARIABLES, try_all},
-    matching::{Operation, any_rule_matches, are_configured, has_reviewers, pod_mutators},
+    calls::{VARIABLES, try_all},
+    matching::pod_mutators,
 };
 use self::{review::Review, versions::Version};
-use super::{AdmissionContext, Refusal};
-use crate::auth::Identity;
+use super::AdmissionContext;
 
 /// The prefix of a webhook's name among the policy results of a write.
 const SOURCE_PREFIX: &str = "webhook:";
@@ -167,17 +170,20 @@ impl AdmissionContext<'_> {
 }
 
 /// A connection to a pod or a Service, such as an exec.
-pub(crate) struct Connect<'a> {
-    pub(crate) identity: &'a Identity,
-    pub(crate) key: &'a Key,
-    pub(crate) subresource: &'static str,
+pub struct Connect<'a> {
+    /// The caller.
+    pub identity: &'a Identity,
+    /// The pod.
+    pub key: &'a Key,
+    /// The subresource, such as `exec`.
+    pub subresource: &'static str,
     /// The `PodExecOptions` or the like.
-    pub(crate) options: Value,
+    pub options: Value,
 }
 
 impl Connect<'_> {
     /// Submits the connection to all webhooks.
-    pub(crate) fn check(&self, view: &View, calls: Option<&Calls>) -> Result<(), Refusal> {
+    pub fn check(&self, view: &View, calls: Option<&Calls>) -> Result<(), Refusal> {
         let review =
             Review::new(view, self.identity, self.key, Operation::Connect, self.subresource);
         let Some(review) = review else { return Ok(()) };

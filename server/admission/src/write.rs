@@ -28,7 +28,7 @@ pub enum Write {
 impl Write {
     /// Returns the request id, which makes a retry safe.
     #[must_use]
-    pub fn request_id(&self) -> Option<&RequestId> {
+    pub(crate) fn request_id(&self) -> Option<&RequestId> {
         match self {
             Self::Create(request) => request.request_id.as_ref(),
             Self::Update(request) | Self::UpdateStatus(request) => request.request_id.as_ref(),

@@ -9,25 +9,26 @@ use boss_proto::{
     labels,
     v1::{self, GetUsageRequest, UsageReport, accounting_server::Accounting},
 };
+use boss_server_access::{
+    auth::Identity,
+    error::{Error, Refusal},
+};
+use boss_server_registry::{
+    accounting::{disks, report::report},
+    reads::{Consistency, Reads},
+};
+use boss_server_sessions::Sessions;
 use futures_util::{StreamExt, stream};
 use tonic::{Request, Response, Status};
 
 use super::permissions::authorize;
-use crate::{
-    accounting::{disks, report::report},
-    admission::Refusal,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
-    sessions::Sessions,
-};
 
 /// The number of nodes that one request queries concurrently.
 const NODE_CONCURRENCY: usize = 32;
 
 /// Serves usage reports.
 #[derive(Clone)]
-pub struct AccountingService {
+pub(crate) struct AccountingService {
     reads: Reads,
     sessions: Arc<Sessions>,
     clock: Arc<dyn Clock>,
@@ -36,7 +37,7 @@ pub struct AccountingService {
 impl AccountingService {
     /// Creates the service.
     #[must_use]
-    pub fn new(reads: Reads, sessions: Arc<Sessions>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(reads: Reads, sessions: Arc<Sessions>, clock: Arc<dyn Clock>) -> Self {
         Self { reads, sessions, clock }
     }
 

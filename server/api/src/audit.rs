@@ -9,6 +9,13 @@ use boss_proto::{
     v1::{ReadAuditRequest, ReadAuditResponse, audit_server},
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::{
+    audit::{Audit, Query, READERS_MAX, Records},
+    auth::Identity,
+    error::{Error, read},
+};
+use boss_server_admission::authorize;
+use boss_server_registry::reads::{Consistency, Reads};
 use futures_util::{
     FutureExt, StreamExt,
     future::{self, BoxFuture},
@@ -18,13 +25,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::permissions::AUDIT_PATH;
-use crate::error::Error;
-use crate::{
-    admission::authorize,
-    audit::{Audit, Query, READERS_MAX, Records},
-    auth::Identity,
-    reads::{self, Consistency, Reads},
-};
 
 /// The maximum number of lines in a response, which keeps it far below the message size limit.
 const LINES_PER_RESPONSE: usize = 256;
@@ -34,7 +34,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves the audit log of one server.
 #[derive(Clone)]
-pub struct AuditService {
+pub(crate) struct AuditService {
     id: ServerId,
     reads: Reads,
     audit: Audit,
@@ -45,7 +45,12 @@ pub struct AuditService {
 impl AuditService {
     /// Creates the service.
     #[must_use]
-    pub fn new(id: ServerId, reads: Reads, audit: Audit, stopping: CancellationToken) -> Self {
+    pub(crate) fn new(
+        id: ServerId,
+        reads: Reads,
+        audit: Audit,
+        stopping: CancellationToken,
+    ) -> Self {
         Self { id, reads, audit, stopping }
     }
 
@@ -91,7 +96,7 @@ impl AuditService {
         cut_off: &mut BoxFuture<'static, Error>,
     ) -> Result<Option<Vec<ReadAuditResponse>>, Error> {
         let lines = tokio::select! {
-            () = self.stopping.cancelled() => return Err(reads::Error::ShuttingDown.into()),
+            () = self.stopping.cancelled() => return Err(read::Error::ShuttingDown.into()),
             error = cut_off => return Err(error),
             lines = records.next() => lines,
         };

@@ -14,16 +14,11 @@ use boss_raft::state::{
     View,
     rbac::{Attributes, GrantedRule},
 };
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_admission::{check_credential, impersonation};
+use boss_server_registry::reads::{Consistency, Reads};
 use prost::Message;
 use tonic::{Request, Response, Status};
-
-use super::impersonation;
-use crate::error::Error;
-use crate::{
-    admission::check_credential,
-    auth::Identity,
-    reads::{Consistency, Reads},
-};
 
 /// The maximum total size of the grants in a response: a few thousand rules, well below the message
 /// size limit.
@@ -33,14 +28,14 @@ const ROLES_MAX: usize = 50;
 
 /// Serves queries about identities and permissions.
 #[derive(Clone)]
-pub struct AuthService {
+pub(crate) struct AuthService {
     reads: Reads,
 }
 
 impl AuthService {
     /// Creates the service.
     #[must_use]
-    pub fn new(reads: Reads) -> Self {
+    pub(crate) fn new(reads: Reads) -> Self {
         Self { reads }
     }
 

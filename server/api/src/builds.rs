@@ -14,25 +14,23 @@ use boss_proto::{
     wire::Wire,
 };
 use boss_raft::{Handle, state::Digest};
+use boss_server_access::{audit::Subject, auth::Identity, error::Error};
+use boss_server_admission::{DEFAULT_NAMESPACE, Write};
+use boss_server_objects::builds::{CREDENTIALS_SUFFIX, DOCKER_CONFIG_KEY, SECRETS_SUFFIX};
+use boss_server_registry::{
+    reads::Reads,
+    writes::{Reply, Writes},
+};
+use boss_server_sessions::Sessions;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::{registry::with_warnings, sandboxes::new_request_id};
-use crate::{
-    admission::{DEFAULT_NAMESPACE, Write},
-    audit::Subject,
-    auth::Identity,
-    builds::{CREDENTIALS_SUFFIX, DOCKER_CONFIG_KEY, SECRETS_SUFFIX},
-    error::Error,
-    reads::Reads,
-    sessions::Sessions,
-    writes::{Reply, Writes},
-};
 
 /// Starts builds and streams their progress.
 #[derive(Clone)]
-pub struct BuildsService {
+pub(crate) struct BuildsService {
     raft: Handle,
     writes: Writes,
     reads: Reads,
@@ -42,7 +40,7 @@ pub struct BuildsService {
 impl BuildsService {
     /// Creates the service.
     #[must_use]
-    pub fn new(raft: Handle, writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
+    pub(crate) fn new(raft: Handle, writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
         Self { raft, writes, reads, sessions }
     }
 }

@@ -9,21 +9,17 @@ use boss_proto::v1::{
     TrustResponse, certificates_server::Certificates, node_join_server::NodeJoin,
 };
 use boss_raft::{Handle, state::rbac::Attributes};
+use boss_server_access::{audit::Subject, auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_membership::{LeaderRpc, Members};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::permissions::CLUSTER_STATUS_PATH;
-use crate::error::Error;
-use crate::{
-    admission::authorize,
-    audit::Subject,
-    auth::Identity,
-    members::{LeaderRpc, Members},
-};
 
 /// Serves the `Certificates` and `NodeJoin` services.
 #[derive(Clone)]
-pub struct CertificatesService {
+pub(crate) struct CertificatesService {
     raft: Handle,
     members: Members,
 }
@@ -31,7 +27,7 @@ pub struct CertificatesService {
 impl CertificatesService {
     /// Creates the service.
     #[must_use]
-    pub fn new(raft: Handle, members: Members) -> Self {
+    pub(crate) fn new(raft: Handle, members: Members) -> Self {
         Self { raft, members }
     }
 

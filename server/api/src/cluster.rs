@@ -19,6 +19,13 @@ use boss_raft::{
     Handle, Member, Role, SnapshotError,
     state::{View, rbac::Attributes},
 };
+use boss_server_access::{
+    auth::Identity,
+    error::{Error, read, write},
+};
+use boss_server_admission::authorize;
+use boss_server_membership::{LeaderRpc, Members};
+use boss_server_registry::{bucket, writes::Peers};
 use futures_util::{
     StreamExt,
     future::{join, join_all},
@@ -27,13 +34,6 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::permissions::{CLUSTER_SNAPSHOT_PATH, CLUSTER_STATUS_PATH};
-use crate::error::Error;
-use crate::{
-    admission::authorize,
-    auth::Identity,
-    members::{LeaderRpc, Members},
-    writes::{self, Peers},
-};
 
 /// How long a status request waits for a leader to confirm the caller's permissions. Most elections
 /// are shorter.
@@ -46,7 +46,7 @@ const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 
 /// Serves the state of the control plane.
 #[derive(Clone)]
-pub struct ClusterService {
+pub(crate) struct ClusterService {
     cluster_id: ClusterId,
     raft: Handle,
     peers: Peers,
@@ -56,7 +56,7 @@ pub struct ClusterService {
 impl ClusterService {
     /// Creates the service.
     #[must_use]
-    pub fn new(cluster_id: ClusterId, raft: Handle, peers: Peers, members: Members) -> Self {
+    pub(crate) fn new(cluster_id: ClusterId, raft: Handle, peers: Peers, members: Members) -> Self {
         Self { cluster_id, raft, peers, members }
     }
 
@@ -95,7 +95,7 @@ impl ClusterService {
             // Without a leader, use the local view. It may lack a recent grant, so report a denial
             // as a missing leader.
             None => authorize(&self.raft.view(), identity, &permission)
-                .map_err(|_| writes::Error::NoLeader)?,
+                .map_err(|_| write::Error::NoLeader)?,
         }
         let own_status = self.raft.status();
         servers.push(describe(&self.raft, &self.members));
@@ -109,7 +109,7 @@ impl ClusterService {
         }
         let leader_alarm = leader.is_none().then(|| no_leader_alarm(&servers));
         let alarms = leader_alarm.into_iter().chain(servers.iter().flat_map(alarms_of));
-        let alarms = alarms.chain(crate::bucket::alarms(&servers)).collect();
+        let alarms = alarms.chain(bucket::alarms(&servers)).collect();
         Ok(ClusterStatusResponse {
             cluster_id: self.cluster_id.to_string(),
             incarnation: self.raft.view().incarnation().to_string(),
@@ -189,9 +189,7 @@ pub(super) fn describe(raft: &Handle, members: &Members) -> ServerStatus {
         clock_ahead_ms: raft.clock_ahead_ms(),
         ..ServerStatus::default()
     };
-    members.describe_certificate(&mut server_status);
-    members.describe_audit(&mut server_status);
-    members.0.storage.describe(&mut server_status);
+    members.describe(&mut server_status);
     server_status
 }
 
@@ -387,7 +385,7 @@ impl Cluster for ClusterService {
             .raft
             .linearizable_read()
             .await
-            .map_err(|error| Error::from(crate::reads::Error::from(error)))?;
+            .map_err(|error| Error::from(read::Error::from(error)))?;
         authorize(&view, &identity, &Attributes::path("get", CLUSTER_STATUS_PATH))
             .map_err(Error::from)?;
         let number = request.get_ref().number;
@@ -427,7 +425,7 @@ impl Cluster for ClusterService {
             .raft
             .linearizable_read()
             .await
-            .map_err(|error| Error::from(crate::reads::Error::from(error)))?;
+            .map_err(|error| Error::from(read::Error::from(error)))?;
         authorize_control_plane_update(&view, &identity)?;
         Ok(Response::new(v1::ListJoinTokensResponse { tokens: self.members.join_tokens() }))
     }

@@ -8,21 +8,22 @@ use boss_proto::{
     custom::Definition,
     v1::{ListCustomResourcesRequest, ListCustomResourcesResponse, discovery_server::Discovery},
 };
+use boss_server_access::error::Error;
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    webhooks::Webhooks,
+};
 use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
-use crate::{
-    error::Error,
-    reads::{Consistency, Reads},
-    webhooks::Webhooks,
-};
-
 /// Serves the catalog of custom resources.
 #[derive(Clone)]
-pub(crate) struct DiscoveryService {
-    pub(crate) reads: Reads,
-    pub(crate) webhooks: Webhooks,
+pub struct DiscoveryService {
+    /// The read path.
+    pub reads: Reads,
+    /// Calls conversion webhooks.
+    pub webhooks: Webhooks,
 }
 
 #[boss_service::grpc_service]

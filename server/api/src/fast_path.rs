@@ -13,7 +13,7 @@ use tower::{Layer, Service};
 
 /// A layer that puts one service in front of the router.
 #[derive(Clone)]
-pub(super) struct FastPathLayer<S>(pub(super) S);
+pub struct FastPathLayer<S>(pub(crate) S);
 
 impl<S: Clone, R> Layer<R> for FastPathLayer<S> {
     type Service = FastPath<S, R>;
@@ -25,7 +25,7 @@ impl<S: Clone, R> Layer<R> for FastPathLayer<S> {
 
 /// Dispatches each request to the service or to the router.
 #[derive(Clone)]
-pub(super) struct FastPath<S, R> {
+pub struct FastPath<S, R> {
     service: S,
     router: R,
 }

@@ -24,47 +24,46 @@ use boss_proto::{
     },
 };
 use boss_raft::Handle;
+use boss_server_access::{
+    auth,
+    error::{Error, status::to_status, write},
+    sealing::Sealer,
+};
+use boss_server_membership::{Members, sign_user_response};
+use boss_server_registry::{lifecycle::LifecycleLog, writes::Writes};
+use boss_server_sessions::Sessions;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{cluster::describe, middleware::CallingServer, status::to_status};
-use crate::error::Error;
-use crate::{
-    auth,
-    lifecycle::LifecycleLog,
-    members::{Members, sign_user_response},
-    sealing::Sealer,
-    sessions::Sessions,
-    writes::{self, Writes},
-};
+use super::{cluster::describe, middleware::CallingServer};
 
 /// Serves the other servers.
 #[derive(Clone)]
-pub struct ForwardService(ForwardParts);
+pub(crate) struct ForwardService(ForwardParts);
 
 /// The dependencies of the service.
 #[derive(Clone)]
-pub struct ForwardParts {
+pub(crate) struct ForwardParts {
     /// Handles forwarded client writes.
-    pub writes: Writes,
+    pub(crate) writes: Writes,
     /// The handle to this server's Raft node.
-    pub raft: Handle,
+    pub(crate) raft: Handle,
     /// The sessions of node agents.
-    pub sessions: Arc<Sessions>,
+    pub(crate) sessions: Arc<Sessions>,
     /// Manages cluster membership and certificates.
-    pub members: Members,
+    pub(crate) members: Members,
     /// Proves which sealing keys this server holds.
-    pub sealer: Sealer,
+    pub(crate) sealer: Sealer,
     /// The access tokens that the E2B API has issued on this server.
-    pub access_tokens: Arc<AccessTokens>,
+    pub(crate) access_tokens: Arc<AccessTokens>,
     /// Serves the events that another server lacks.
-    pub lifecycle: LifecycleLog,
+    pub(crate) lifecycle: LifecycleLog,
 }
 
 impl ForwardService {
     /// Creates the service.
     #[must_use]
-    pub fn new(parts: ForwardParts) -> Self {
+    pub(crate) fn new(parts: ForwardParts) -> Self {
         Self(parts)
     }
 }
@@ -100,10 +99,10 @@ impl Forward for ForwardService {
         let CallingServer(caller) = calling_server(&request)?;
         let writes = request.into_inner().map(move |message| match message {
             Ok(writes) if writes.from_server == caller.0 => Ok(writes),
-            Ok(_) => Err(writes::Error::BadMessage(
+            Ok(_) => Err(write::Error::BadMessage(
                 "the sender of the writes does not match the connection".to_owned(),
             )),
-            Err(status) => Err(writes::Error::BadMessage(format!(
+            Err(status) => Err(write::Error::BadMessage(format!(
                 "the stream was interrupted: {}",
                 status.message()
             ))),
@@ -128,10 +127,10 @@ impl Forward for ForwardService {
         check_sender(opening.from_server, caller)?;
         let writes = input.map(|message| match message {
             Ok(ForwardedStreamWrites { body: Some(Body::Writes(writes)) }) => Ok(writes),
-            Ok(_) => Err(writes::Error::BadMessage(
+            Ok(_) => Err(write::Error::BadMessage(
                 "a write stream must have exactly one opening message".to_owned(),
             )),
-            Err(status) => Err(writes::Error::BadMessage(format!(
+            Err(status) => Err(write::Error::BadMessage(format!(
                 "the stream was interrupted: {}",
                 status.message()
             ))),

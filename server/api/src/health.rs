@@ -2,17 +2,14 @@
 
 use std::{pin::Pin, time::Duration};
 
+use boss_server_access::error::Error;
+use boss_server_membership::pki::self_revocation::RevocationStatus;
+use boss_server_registry::reads::{Consistency, Reads};
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus,
     health_server::Health,
-};
-
-use crate::{
-    error::Error,
-    pki::self_revocation::RevocationStatus,
-    reads::{Consistency, Reads},
 };
 
 /// The timeout of a check, short enough to respond before the client's own timeout.
@@ -22,7 +19,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves the health of this server.
 #[derive(Clone)]
-pub struct HealthService {
+pub(crate) struct HealthService {
     reads: Reads,
     revocation_status: RevocationStatus,
 }

@@ -21,20 +21,22 @@ use boss_proto::{
     v1::{self, LifecycleEvent, SandboxRecord, history_server::History},
 };
 use boss_raft::state::View;
+use boss_server_access::{
+    audit::Subject,
+    auth::Identity,
+    error::{Error, Refusal},
+};
+use boss_server_admission::check_exec;
+use boss_server_registry::{
+    lifecycle::{LifecycleLog, Query},
+    reads::{Consistency, Reads},
+};
+use boss_server_sessions::Sessions;
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
 use self::summary::{has_type, summarize};
 use super::permissions::authorize;
-use crate::{
-    admission::{Refusal, check_exec},
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    lifecycle::{LifecycleLog, Query},
-    reads::{Consistency, Reads},
-    sessions::Sessions,
-};
 
 const PAGE_RECORDS_DEFAULT: u32 = 100;
 /// The number of a sandbox's latest events that a record has, besides its creation.

@@ -2,23 +2,20 @@
 //! credential.
 
 use boss_proto::v1::{JoinRequest, JoinResponse, server_join_server::ServerJoin};
+use boss_server_access::error::Error;
+use boss_server_membership::{LeaderRpc, Members};
 use tonic::{Request, Response, Status};
-
-use crate::{
-    error::Error,
-    members::{LeaderRpc, Members},
-};
 
 /// Serves join requests of new servers.
 #[derive(Clone)]
-pub struct JoinService {
+pub(crate) struct JoinService {
     members: Members,
 }
 
 impl JoinService {
     /// Creates the service.
     #[must_use]
-    pub fn new(members: Members) -> Self {
+    pub(crate) fn new(members: Members) -> Self {
         Self { members }
     }
 

@@ -1,9 +1,17 @@
 //! The gRPC services, which translate requests into reads and writes, and their results into
-//! responses.
+//! responses, and the middleware in front of them.
+//!
+//! It knows no controller and no scheduler.
 
-pub(crate) mod lifecycle;
+#![warn(missing_docs)]
+
+mod fast_path;
+#[cfg(test)]
+mod fuzz;
+mod lifecycle;
 pub mod middleware;
 pub mod permissions;
+mod services;
 
 mod accounting;
 mod audit;
@@ -11,20 +19,17 @@ mod auth;
 mod builds;
 mod certificates;
 mod cluster;
-pub(crate) mod discovery;
+mod discovery;
 mod forward;
 mod health;
-pub(crate) mod history;
-mod impersonation;
+mod history;
 mod join;
-mod placement;
 mod pools;
 mod registry;
 mod sandboxes;
 mod tokens;
 
-pub(crate) use self::tokens::Issuer as TokenIssuer;
-pub use self::{
+use self::{
     accounting::AccountingService,
     audit::AuditService,
     auth::AuthService,
@@ -34,12 +39,13 @@ pub use self::{
     forward::{ForwardParts, ForwardService},
     health::HealthService,
     join::JoinService,
-    placement::PlacementService,
     pools::PoolsService,
     registry::RegistryService,
     sandboxes::SandboxesService,
-    tokens::{LoginService, TokensParts, TokensService},
+    tokens::{TokensParts, TokensService},
 };
-pub use crate::error::{Error, status};
-#[cfg(any(test, fuzzing))]
-pub use registry::fuzz_requests;
+pub use self::{
+    discovery::DiscoveryService,
+    middleware::{AuthorizeLayer, ListenerKind},
+    services::Services,
+};

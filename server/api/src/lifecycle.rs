@@ -7,15 +7,13 @@ use boss_proto::{
     v1::{ListLifecycleEventsRequest, lifecycle_events_server::LifecycleEvents},
 };
 use boss_raft::state::rbac::Attributes;
-use tonic::{Request, Response, Status};
-
-use crate::{
-    admission::authorize,
-    auth::Identity,
-    error::Error,
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_registry::{
     lifecycle::{LifecycleLog, Page, Query},
     reads::{Consistency, Reads, parse_selection},
 };
+use tonic::{Request, Response, Status};
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;

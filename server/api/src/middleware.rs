@@ -20,16 +20,21 @@ use std::{
     sync::Arc,
 };
 
-use boss_base::{cached, clock::Clock, tls::PeerInfo};
+use boss_base::{cached, clock::Clock, metric_definitions::server as metric, tls::PeerInfo};
 use boss_proto::{
     ids::{ClusterId, ServerId},
     limits::{POD_CONNECTIONS_PER_CALLER_MAX, STREAMS_PER_SUBJECT_MAX, WATCHES_PER_SUBJECT_MAX},
 };
+use boss_server_access::{
+    audit::Audit,
+    auth::{self, AccessChanges, Authenticator, Identity, Method, Principal, Role},
+    error::Error,
+    flow_control::{FlowControl, Limiter, Purpose},
+};
+use boss_server_membership::pki::self_revocation::RevocationStatus;
 use http::{Extensions, HeaderMap, Request};
 
 pub(super) use self::audit_calls::code_name;
-pub(crate) use self::traces::trace_http;
-pub use self::{authorize::Authorized, incarnation::CurrentIncarnation, stale_state::CatchUp};
 use self::{
     call_metrics::CallMetrics,
     incarnation::IncarnationCheck,
@@ -39,15 +44,8 @@ use self::{
     unauthenticated::UnauthenticatedCalls,
     unread_responses::{ResponseBudget, UnreadResponses},
 };
+pub use self::{incarnation::CurrentIncarnation, stale_state::CatchUp, traces::trace_http};
 use super::permissions::{self, Access, FlowClass};
-use crate::error::Error;
-use crate::{
-    audit::Audit,
-    auth::{self, AccessChanges, Authenticator, Identity, Method, Principal, Role},
-    flow_control::{FlowControl, Limiter, Purpose},
-    metric_definitions as metric,
-    pki::self_revocation::RevocationStatus,
-};
 
 /// The listener that requests arrive on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +58,7 @@ pub enum ListenerKind {
 
 /// The calling server on the peer listener, as identified by its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CallingServer(pub ServerId);
+pub(crate) struct CallingServer(pub(crate) ServerId);
 
 /// Checks whether a server may send a request with these headers. Its certificate can still be
 /// valid after it has been removed from the cluster.
@@ -177,7 +175,7 @@ impl AuthorizeLayer {
 
     /// Rejects all requests while this server may not act for the cluster.
     #[must_use]
-    pub(crate) fn with_revocation_status(self, revocation_status: RevocationStatus) -> Self {
+    pub fn with_revocation_status(self, revocation_status: RevocationStatus) -> Self {
         Self { revocation_status, ..self }
     }
 

@@ -2,10 +2,10 @@
 //! unimplemented.
 
 use boss_raft::state::{View, rbac::Attributes};
-
-use crate::{admission, auth::Identity, error::Error};
-
-pub use crate::members::calls::CLUSTER_HASHES_PATH;
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_admission as admission;
+use boss_server_membership::CLUSTER_HASHES_PATH;
+use boss_server_sessions::PROFILES_PATH;
 
 /// The requirement that a caller must meet before a method runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,14 +43,12 @@ const fn permission(verb: &'static str) -> Access {
 const CONTROL_PLANE_UPDATE: Access = permission("update");
 
 /// The path on which `get` is required to read the status of the control plane.
-pub const CLUSTER_STATUS_PATH: &str = "/cluster/status";
+pub(crate) const CLUSTER_STATUS_PATH: &str = "/cluster/status";
 /// The path on which `get` is required to download a snapshot of the whole registry.
-pub const CLUSTER_SNAPSHOT_PATH: &str = "/cluster/snapshot";
+pub(crate) const CLUSTER_SNAPSHOT_PATH: &str = "/cluster/snapshot";
 
 /// The path on which `get` is required to read the audit log of any server.
-pub const AUDIT_PATH: &str = "/audit";
-/// The path on which `get` is required to profile any server or agent.
-pub const PROFILES_PATH: &str = "/debug/pprof";
+pub(crate) const AUDIT_PATH: &str = "/audit";
 
 const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Registry/Create", permission("create")),
@@ -246,18 +244,18 @@ pub fn required_access(path: &str) -> Option<(&'static str, Access)> {
 /// Returns whether the method, as returned by [`required_access`], belongs to the consensus
 /// service.
 #[must_use]
-pub fn is_consensus(method: &str) -> bool {
+pub(crate) fn is_consensus(method: &str) -> bool {
     SERVER_PACKAGES.contains(&method)
 }
 
 /// Returns every known method. All consensus methods count as one.
-pub fn methods() -> impl Iterator<Item = &'static str> {
+pub(crate) fn methods() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|(method, _)| *method).chain(SERVER_PACKAGES)
 }
 
 /// The flow control that applies to a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FlowClass {
+pub(crate) enum FlowClass {
     /// Queued with the writes.
     Write,
     /// Queued with the writes, but with reserved slots, because deletes free resources.
@@ -305,7 +303,7 @@ const ALWAYS_AUDITED: [&str; 27] = [
 
 /// Returns whether every request to the method is recorded in the audit log.
 #[must_use]
-pub fn is_always_audited(method: &str) -> bool {
+pub(crate) fn is_always_audited(method: &str) -> bool {
     ALWAYS_AUDITED.contains(&method)
 }
 
@@ -344,7 +342,7 @@ const STREAMS: &[&str] = &[
 
 /// Returns whether the method has a long-lived response.
 #[must_use]
-pub fn is_stream(method: &str) -> bool {
+pub(crate) fn is_stream(method: &str) -> bool {
     STREAMS.contains(&method)
 }
 
@@ -360,7 +358,7 @@ const SANDBOX_TOKEN_METHODS: [&str; 5] = [
 
 /// Whether a sandbox token may call the method.
 #[must_use]
-pub fn accepts_sandbox_tokens(path: &str) -> bool {
+pub(crate) fn accepts_sandbox_tokens(path: &str) -> bool {
     SANDBOX_TOKEN_METHODS
         .iter()
         .any(|allowed| *allowed == path || (allowed.ends_with('/') && path.starts_with(allowed)))
@@ -371,7 +369,7 @@ const REQUEST_STREAMS: [&str; 1] = ["/boss.v1.Registry/WriteStream"];
 
 /// Returns the flow control that applies to the method.
 #[must_use]
-pub fn flow_class(method: &str) -> FlowClass {
+pub(crate) fn flow_class(method: &str) -> FlowClass {
     if [
         "/boss.v1.Auth/",
         "/boss.v1.Accounting/",
@@ -414,7 +412,7 @@ pub fn flow_class(method: &str) -> FlowClass {
 
 /// Authorizes a request against this view. Denies by default. `resource` is a plural kind,
 /// optionally followed by a slash and a subresource.
-pub fn authorize(
+pub(crate) fn authorize(
     view: &View,
     identity: &Identity,
     verb: &str,
@@ -431,6 +429,7 @@ pub fn authorize(
 mod tests {
     use std::collections::BTreeSet;
 
+    use boss_server_admission::subresources;
     use prost::Message;
 
     use super::*;
@@ -665,9 +664,9 @@ mod tests {
             let Access::Permission { subresource, .. } = access else { continue };
             assert!(
                 subresource.is_empty()
-                    || ["nodes", "pods", "sandboxpools"].iter().any(|kind| {
-                        admission::subresources::is_known_subresource(kind, subresource)
-                    }),
+                    || ["nodes", "pods", "sandboxpools"]
+                        .iter()
+                        .any(|kind| { subresources::is_known_subresource(kind, subresource) }),
                 "{method}: {subresource}"
             );
         }

@@ -9,26 +9,24 @@ use boss_proto::{
     kind::Kind,
     v1::{ClaimRequest, ClaimResponse, pools_server::Pools},
 };
+use boss_server_access::{audit::Subject, auth::Identity, error::Error};
+use boss_server_admission::{Write, pools::pool_key};
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    writes::{Reply, ReplyWithWarnings, Writes},
+};
+use boss_server_sessions::Sessions;
 use futures_util::{StreamExt, stream};
 use tonic::{Request, Response, Status};
 
 use super::registry::{unexpected_reply, with_warnings};
-use crate::{
-    admission::{Write, pools::pool_key},
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
-    sessions::Sessions,
-    writes::{Reply, ReplyWithWarnings, Writes},
-};
 
 /// The maximum number of concurrent network policy confirmations for one request.
 const CONFIRMATIONS_MAX: usize = 64;
 
 /// Serves claims.
 #[derive(Clone)]
-pub struct PoolsService {
+pub(crate) struct PoolsService {
     writes: Writes,
     reads: Reads,
     sessions: Arc<Sessions>,
@@ -37,7 +35,7 @@ pub struct PoolsService {
 impl PoolsService {
     /// Creates the service.
     #[must_use]
-    pub fn new(writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
+    pub(crate) fn new(writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
         Self { writes, reads, sessions }
     }
 

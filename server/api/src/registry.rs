@@ -1,7 +1,7 @@
 //! The `boss.v1.Registry` service, which reads and writes objects of every kind.
 
 mod object_names;
-mod reading;
+pub(crate) mod reading;
 mod stream_audit;
 
 use std::{pin::Pin, sync::Arc};
@@ -20,22 +20,21 @@ use boss_proto::{
         WriteStreamResponse,
     },
 };
+use boss_server_access::{
+    audit::{Audit, Subject},
+    auth::Identity,
+    error::{Error, read, status::to_status, write},
+};
+use boss_server_admission::Write;
+use boss_server_registry::{
+    reads::Reads,
+    writes::{IncomingWrite, Reply, ReplyWithWarnings, Writes},
+};
 use futures_util::{FutureExt, Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, Streaming, metadata::BinaryMetadataValue};
 
-#[cfg(any(test, fuzzing))]
-pub use self::reading::fuzz_requests;
 use self::{reading::WatchStream, stream_audit::StreamAudit};
-use super::status::to_status;
-use crate::error::Error;
-use crate::{
-    admission::Write,
-    audit::{Audit, Subject},
-    auth::Identity,
-    reads::{self, Reads},
-    writes::{self, IncomingWrite, Reply, ReplyWithWarnings, Writes},
-};
 
 /// Serves the registry.
 #[derive(Clone)]
@@ -52,7 +51,7 @@ pub struct RegistryService {
 impl RegistryService {
     /// Creates the service.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         writes: Writes,
         reads: Reads,
         audit: Audit,
@@ -99,7 +98,8 @@ impl RegistryService {
     }
 }
 
-type WriteStream = Pin<Box<dyn Stream<Item = Result<WriteStreamResponse, Status>> + Send>>;
+pub(crate) type WriteStream =
+    Pin<Box<dyn Stream<Item = Result<WriteStreamResponse, Status>> + Send>>;
 
 #[boss_service::grpc_service]
 impl Registry for RegistryService {
@@ -179,7 +179,7 @@ impl Registry for RegistryService {
         });
         let responses =
             responses.map(|response| response.map_err(|error| to_status(&error.into())));
-        let stopping = to_status(&reads::Error::ShuttingDown.into());
+        let stopping = to_status(&read::Error::ShuttingDown.into());
         // A stream that has already ended gets no shutdown error.
         let shutdown =
             self.stopping.clone().cancelled_owned().map(move |()| Err(stopping)).into_stream();
@@ -260,10 +260,10 @@ impl Registry for RegistryService {
     }
 }
 
-fn input_error(status: &Status) -> writes::Error {
+fn input_error(status: &Status) -> write::Error {
     // tonic and our codec use this code for a message above their limits.
     if status.code() != Code::OutOfRange {
-        return writes::Error::BadMessage(format!(
+        return write::Error::BadMessage(format!(
             "the stream of writes was interrupted: {}",
             status.message()
         ));
@@ -272,7 +272,7 @@ fn input_error(status: &Status) -> writes::Error {
         TOO_MANY_PARTS => ("elements in its lists", REQUEST_PARTS_MAX),
         _ => ("bytes", REQUEST_BYTES_MAX),
     };
-    writes::Error::TooLarge(format!(
+    write::Error::TooLarge(format!(
         "a message of the stream has more than {limit} {unit}, which is the limit"
     ))
 }
@@ -289,7 +289,7 @@ pub(super) fn with_warnings<T>(message: T, warnings: &[String]) -> Response<T> {
 }
 
 pub(super) fn unexpected_reply() -> Error {
-    writes::Error::BadMessage("the reply does not match the request".to_owned()).into()
+    write::Error::BadMessage("the reply does not match the request".to_owned()).into()
 }
 
 #[cfg(test)]
@@ -298,6 +298,7 @@ mod tests {
         encoded,
         v1::{StreamedWrite, TxnOperation, streamed_write::Operation},
     };
+    use boss_server_access::error::write;
     use prost::Message;
 
     use super::*;
@@ -314,7 +315,7 @@ mod tests {
             Some(REQUEST_BYTES_MAX),
         );
         let problem = input_error(&input.message().await.unwrap_err());
-        assert!(matches!(problem, writes::Error::TooLarge(_)), "{problem:?}");
+        assert!(matches!(problem, write::Error::TooLarge(_)), "{problem:?}");
         problem.to_string()
     }
 

@@ -27,25 +27,27 @@ use boss_raft::{
         requests::{Effect, RequestKey, RequestLookup},
     },
 };
+use boss_server_access::{
+    audit::Subject,
+    auth::Identity,
+    error::{Error, Refusal, write},
+};
+use boss_server_admission::{DEFAULT_NAMESPACE, authorize};
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    writes::{IncomingWrite, ReplyWithWarnings, Writes},
+};
+use boss_server_sessions::Sessions;
 use tonic::{Request, Response, Status};
 
 use super::registry::with_warnings;
-use crate::{
-    admission::{DEFAULT_NAMESPACE, Refusal, authorize},
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
-    sessions::Sessions,
-    writes::{self, IncomingWrite, ReplyWithWarnings, Writes},
-};
 
 /// The longest wait for a snapshot or for a pod to stop. The SDKs wait longer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Serves forks, snapshot restores, hibernation, moves, network updates and egress logs.
 #[derive(Clone)]
-pub struct SandboxesService {
+pub(crate) struct SandboxesService {
     raft: Handle,
     writes: Writes,
     reads: Reads,
@@ -65,7 +67,7 @@ struct SandboxCall<'a> {
 impl SandboxesService {
     /// Creates the service.
     #[must_use]
-    pub fn new(raft: Handle, writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
+    pub(crate) fn new(raft: Handle, writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
         Self { raft, writes, reads, sessions }
     }
 
@@ -230,7 +232,7 @@ impl SandboxCall<'_> {
             RequestLookup::New => Ok(None),
             RequestLookup::Expired => {
                 let rejection = Rejection::RequestExpired { floor: view.requests().floor() };
-                Err(writes::Error::Rejected { key: None, rejection: Box::new(rejection) }.into())
+                Err(write::Error::Rejected { key: None, rejection: Box::new(rejection) }.into())
             }
         }
     }

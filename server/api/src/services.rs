@@ -21,14 +21,31 @@ use boss_proto::{
         history_server::HistoryServer, images_server::ImagesServer,
         lifecycle_events_server::LifecycleEventsServer, login_server::LoginServer,
         node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
-        placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
-        pods_server::PodsServer, pools_server::PoolsServer, profiles_server::ProfilesServer,
-        sandbox_classes_server::SandboxClassesServer, sandboxes_server::SandboxesServer,
-        server_join_server::ServerJoinServer, storage_blobs_server::StorageBlobsServer,
-        tokens_server::TokensServer, volumes_server::VolumesServer,
+        pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
+        pools_server::PoolsServer, profiles_server::ProfilesServer,
+        sandboxes_server::SandboxesServer, server_join_server::ServerJoinServer,
+        storage_blobs_server::StorageBlobsServer, tokens_server::TokensServer,
+        volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
+use boss_server_access::{
+    audit::Audit,
+    auth::{AccessChanges, Authenticator, oidc::Provider},
+    sealing::Sealer,
+};
+use boss_server_membership::{Members, pki::self_revocation::RevocationStatus};
+use boss_server_registry::{
+    lifecycle::LifecycleLog,
+    reads::Reads,
+    webhooks::Webhooks,
+    writes::{Peers, Writes},
+};
+use boss_server_sessions::{
+    NetworkRulesService, ProfilesService, Sessions,
+    builds::BuildContextsService,
+    snapshots::{BlobsService, PodSnapshotsService},
+};
 use tokio_util::sync::CancellationToken;
 use tonic::{
     service::Routes,
@@ -40,30 +57,15 @@ use tower::{
     layer::util::{Identity, Stack},
 };
 
-use super::fast_path::{FastPath, FastPathLayer};
 use crate::{
-    api::{
-        self, AccountingService, AuditService, AuthService, BuildsService, CertificatesService,
-        ClusterService, ForwardService, HealthService, JoinService, PlacementService, PoolsService,
-        RegistryService, SandboxesService, TokensParts, TokensService, discovery::DiscoveryService,
-        lifecycle::LifecycleService, middleware::AuthorizeLayer,
-    },
-    audit::Audit,
-    auth::{AccessChanges, Authenticator, oidc::Provider},
-    lifecycle::LifecycleLog,
-    members::Members,
-    network_policy::NetworkRulesService,
-    pki::self_revocation::RevocationStatus,
-    reads::Reads,
-    sealing::Sealer,
-    sessions::{
-        Sessions,
-        builds::BuildContextsService,
-        profiles::ProfilesService,
-        snapshots::{BlobsService, PodSnapshotsService},
-    },
-    webhooks::Webhooks,
-    writes::{Peers, Writes},
+    AccountingService, AuditService, AuthService, BuildsService, CertificatesService,
+    ClusterService, ForwardService, HealthService, JoinService, PoolsService, RegistryService,
+    SandboxesService, TokensParts, TokensService,
+    discovery::DiscoveryService,
+    fast_path::{FastPath, FastPathLayer},
+    history,
+    lifecycle::LifecycleService,
+    middleware::AuthorizeLayer,
 };
 
 /// The size limit of an unauthenticated join request: a certificate request, a name and two
@@ -73,7 +75,7 @@ const JOIN_REQUEST_BYTES_MAX: usize = 2 * CERTIFICATE_REQUEST_BYTES_MAX;
 /// The size limit of an unauthenticated login request: an ID token and a nonce.
 const LOGIN_REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 
-type Authorized = Stack<AuthorizeLayer, Identity>;
+pub(crate) type Authorized = Stack<AuthorizeLayer, Identity>;
 
 /// The client routes, with a fast path for the registry, which gets most requests.
 type RegistryFirst = FastPath<RegistryServer<RegistryService>, Routes>;
@@ -83,43 +85,59 @@ type RegistryFirst = FastPath<RegistryServer<RegistryService>, Routes>;
 type ConsensusFirst = Stack<FastPathLayer<PeerServer<PeerService>>, Authorized>;
 
 /// The dependencies of all services.
-pub(super) struct Services {
-    pub(super) id: ServerId,
-    pub(super) cluster_id: ClusterId,
-    pub(super) writes: Writes,
-    pub(super) webhooks: Webhooks,
-    pub(super) reads: Reads,
-    pub(super) raft: Handle,
-    pub(super) peers: Peers,
-    pub(super) members: Members,
-    pub(super) sessions: Arc<Sessions>,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) sealer: Sealer,
-    pub(super) authenticator: Authenticator,
+pub struct Services {
+    /// This server's id.
+    pub id: ServerId,
+    /// The cluster's id.
+    pub cluster_id: ClusterId,
+    /// The write path.
+    pub writes: Writes,
+    /// Calls admission and conversion webhooks.
+    pub webhooks: Webhooks,
+    /// The read path.
+    pub reads: Reads,
+    /// Provides the membership, and serves the other servers.
+    pub raft: Handle,
+    /// The other servers.
+    pub peers: Peers,
+    /// Changes the membership and issues certificates.
+    pub members: Members,
+    /// The sessions of nodes.
+    pub sessions: Arc<Sessions>,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// Opens Secrets and signing keys.
+    pub sealer: Sealer,
+    /// Verifies certificates and tokens.
+    pub authenticator: Authenticator,
     /// Notifies streams when credentials or permissions change.
-    pub(super) access_changes: AccessChanges,
+    pub access_changes: AccessChanges,
     /// The identity provider for logins.
-    pub(super) provider: Option<Provider>,
+    pub provider: Option<Provider>,
     /// The issuer in tokens for external services.
-    pub(super) token_issuer: Option<String>,
+    pub token_issuer: Option<String>,
     /// The public URL of the sandbox proxy.
-    pub(super) proxy_url: Option<String>,
+    pub proxy_url: Option<String>,
     /// The sandbox settings of the compatibility APIs.
-    pub(super) compat: boss_gateway::compat::Settings,
+    pub compat: boss_compat::Settings,
     /// The access tokens that the E2B API has issued on this server.
-    pub(super) access_tokens: Arc<boss_gateway::compat::AccessTokens>,
-    pub(super) audit: Audit,
-    pub(super) lifecycle: LifecycleLog,
+    pub access_tokens: Arc<boss_gateway::compat::AccessTokens>,
+    /// The audit log.
+    pub audit: Audit,
+    /// The life cycle log.
+    pub lifecycle: LifecycleLog,
     /// Whether this server may serve requests.
-    pub(super) revocation_status: RevocationStatus,
+    pub revocation_status: RevocationStatus,
 }
 
 impl Services {
-    pub(super) fn discovery(&self) -> DiscoveryService {
+    /// Returns the catalog of kinds, which the Kubernetes API also uses.
+    pub fn discovery(&self) -> DiscoveryService {
         DiscoveryService { reads: self.reads.clone(), webhooks: self.webhooks.clone() }
     }
 
-    pub(super) fn for_clients(&self, stopping: CancellationToken) -> RegistryFirst {
+    /// Adds the services of the client port to `routes`.
+    pub fn for_clients(&self, routes: Routes, stopping: CancellationToken) -> RegistryFirst {
         let audit =
             AuditService::new(self.id, self.reads.clone(), self.audit.clone(), stopping.clone());
         let profiles = ProfilesService {
@@ -160,7 +178,7 @@ impl Services {
             self.access_changes.clone(),
             self.authenticator.clone(),
         );
-        let routes = Routes::default()
+        let routes = routes
             .add_service(ClusterServer::new(cluster).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(
                 ServerJoinServer::new(JoinService::new(self.members.clone()))
@@ -186,17 +204,13 @@ impl Services {
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
-                HistoryServer::new(api::history::HistoryService {
+                HistoryServer::new(history::HistoryService {
                     reads: self.reads.clone(),
                     sessions: self.sessions.clone(),
                     lifecycle: self.lifecycle.clone(),
                     clock: self.clock.clone(),
                 })
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
-            )
-            .add_service(
-                PlacementServer::new(PlacementService::new(self.reads.clone()))
-                    .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
                 LoginServer::new(tokens.login(self.provider.clone()))
@@ -235,10 +249,6 @@ impl Services {
                     self.sessions.clone(),
                 ))
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
-            )
-            .add_service(
-                SandboxClassesServer::new(PlacementService::new(self.reads.clone()))
-                    .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(LifecycleEventsServer::new(LifecycleService {
                 reads: self.reads.clone(),
@@ -300,9 +310,10 @@ impl Services {
         FastPathLayer(registry).layer(routes.prepare())
     }
 
-    pub(super) fn for_servers(&self, server: Server<Authorized>) -> Router<ConsensusFirst> {
+    /// Adds the services of the peer port to `server`.
+    pub fn for_servers(&self, server: Server<Authorized>) -> Router<ConsensusFirst> {
         let consensus = self.raft.peer_service(Arc::new(PeerId::from_connection)).into_server();
-        let forward = ForwardService::new(api::ForwardParts {
+        let forward = ForwardService::new(crate::ForwardParts {
             writes: self.writes.clone(),
             raft: self.raft.clone(),
             sessions: self.sessions.clone(),

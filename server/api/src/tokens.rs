@@ -1,7 +1,6 @@
 //! The `boss.v1.Tokens` service, which issues tokens and revokes credentials. A revocation is an
 //! ordinary write with the caller's own credential, and is authorized in apply.
 
-mod issue;
 mod login;
 mod review;
 mod sandbox;
@@ -31,22 +30,25 @@ use boss_raft::state::{
     credentials::{Target, lineage, revokes_own_credential},
     rbac::{Attributes, service_account_of, service_account_username},
 };
-use pbjson_types::Timestamp;
-use tonic::{Request, Response, Status};
-
-use self::issue::Audience;
-pub(crate) use self::issue::Issuer;
-pub use self::login::LoginService;
-use crate::{
-    admission::{Write, authorize, covers_revocation, keep_later_expiry},
+use boss_server_access::{
     audit::Subject,
     auth::{self, Authenticator, Identity, node_authorizer, oidc::Provider},
-    error::Error,
-    members::{self, LeaderRpc, Members},
-    reads::{Consistency, Reads},
+    error::{Error, write},
     sealing::Sealer,
-    writes::{self, Reply, Writes},
 };
+use boss_server_admission::{Write, authorize, covers_revocation, keep_later_expiry};
+use boss_server_membership::{
+    self as members, LeaderRpc, Members,
+    token_issuer::{self, Audience, Issuer},
+};
+use boss_server_objects::timestamp_at;
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    writes::{Reply, Writes},
+};
+use tonic::{Request, Response, Status};
+
+pub(crate) use self::login::LoginService;
 
 /// How often a revocation is attempted when it conflicts with concurrent revocations of the same
 /// subject.
@@ -54,7 +56,7 @@ const REVOKE_ATTEMPTS_MAX: usize = 4;
 
 /// Issues and revokes tokens.
 #[derive(Clone)]
-pub struct TokensService {
+pub(crate) struct TokensService {
     reads: Reads,
     writes: Writes,
     members: Members,
@@ -66,29 +68,29 @@ pub struct TokensService {
 }
 
 /// The dependencies of the token services.
-pub struct TokensParts {
+pub(crate) struct TokensParts {
     /// Provides the views for authorization.
-    pub reads: Reads,
+    pub(crate) reads: Reads,
     /// Submits revocations.
-    pub writes: Writes,
+    pub(crate) writes: Writes,
     /// Revokes certificates.
-    pub members: Members,
+    pub(crate) members: Members,
     /// Provides the cluster id and the public keys.
-    pub authenticator: Authenticator,
+    pub(crate) authenticator: Authenticator,
     /// Unseals the signing keys.
-    pub sealer: Sealer,
+    pub(crate) sealer: Sealer,
     /// Provides the issue time of tokens.
-    pub clock: Arc<dyn Clock>,
+    pub(crate) clock: Arc<dyn Clock>,
     /// The issuer in tokens for external services.
-    pub external_issuer: Option<String>,
+    pub(crate) external_issuer: Option<String>,
     /// The public URL of this server's sandbox proxy, if it has one.
-    pub proxy_url: Option<String>,
+    pub(crate) proxy_url: Option<String>,
 }
 
 impl TokensService {
     /// Creates the service.
     #[must_use]
-    pub fn new(parts: TokensParts) -> Self {
+    pub(crate) fn new(parts: TokensParts) -> Self {
         let TokensParts {
             reads,
             writes,
@@ -105,7 +107,7 @@ impl TokensService {
 
     /// Creates the login service for this identity provider. Without one, every login is rejected.
     #[must_use]
-    pub fn login(&self, provider: Option<Provider>) -> LoginService {
+    pub(crate) fn login(&self, provider: Option<Provider>) -> LoginService {
         LoginService::new(self.reads.clone(), self.issuer.clone(), self.clock.clone(), provider)
     }
 
@@ -156,9 +158,9 @@ impl TokensService {
         let lifetime = lifetime(request.lifetime_seconds, lifetime_max)?;
         let audience = self.audience(&view, identity, &request)?;
         let subject = match request.subject {
-            Some(TokenSubject::User(user)) => issue::user_subject(&view, identity, user)?,
+            Some(TokenSubject::User(user)) => token_issuer::user_subject(&view, identity, user)?,
             Some(TokenSubject::ServiceAccount(account)) => {
-                issue::service_account(&view, identity, account)?
+                token_issuer::service_account(&view, identity, account)?
             }
             None => {
                 return Err(Error::invalid(
@@ -236,7 +238,7 @@ impl TokensService {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(writes::Error::KeepsChanging.into())
+        Err(write::Error::KeepsChanging.into())
     }
 
     /// Extends an existing revocation through the leader, for a caller who may create revocations
@@ -320,15 +322,15 @@ fn revoke_response(object: Option<Object>, revision: u64) -> Result<RevokeRespon
 }
 
 /// Returns whether the error is due to a concurrent write of the same revocation.
-fn is_write_conflict(error: &writes::Error) -> bool {
+fn is_write_conflict(error: &write::Error) -> bool {
     match error {
-        writes::Error::Rejected { rejection, .. } => {
+        write::Error::Rejected { rejection, .. } => {
             matches!(
                 **rejection,
                 Rejection::AlreadyExists { .. } | Rejection::Conflict { .. } | Rejection::NotFound
             )
         }
-        writes::Error::Forwarded(refusal) => refusal.info.as_ref().is_some_and(|info| {
+        write::Error::Forwarded(refusal) => refusal.info.as_ref().is_some_and(|info| {
             ["ALREADY_EXISTS", "CONFLICT", "NOT_FOUND"].contains(&&*info.reason)
         }),
         _ => false,
@@ -381,7 +383,7 @@ fn revocation_spec(
         RevokeTarget::Own(_) => RevocationSpec {
             token_id: identity.token_id.clone(),
             certificate_serial: identity.certificate_serial.clone(),
-            expires_at: Some(seconds(identity.id_expires_at)),
+            expires_at: Some(timestamp_at(identity.id_expires_at)),
             ..base
         },
         RevokeTarget::TokenId(token_id) => {
@@ -412,7 +414,7 @@ fn check_no_join_token(view: &View, id: &str) -> Result<(), Error> {
 /// Rejects a truncated token id. Issued tokens are not stored, so a prefix cannot be resolved and
 /// would silently revoke nothing.
 fn check_complete_id(id: &str) -> Result<(), Error> {
-    if !issue::is_truncated_id(id) {
+    if !token_issuer::is_truncated_id(id) {
         return Ok(());
     }
     let hint = "use the complete id, as printed by bossctl token create";
@@ -439,10 +441,6 @@ fn uid_of(view: &View, name: &str) -> Result<String, Error> {
         }
         None => format!("user:{name}"),
     })
-}
-
-pub(super) fn seconds(seconds: u64) -> Timestamp {
-    Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanos: 0 }
 }
 
 #[boss_service::grpc_service]

@@ -14,22 +14,17 @@ use boss_proto::{
     wire::Wire,
 };
 use boss_raft::state::{Digest, Record, View};
+use boss_server_access::{auth::Identity, error::Refusal, sealing::Sealer};
+use boss_server_admission::{
+    self as admission, LeaderInputs, Policies,
+    pools::Claims,
+    webhooks::{Operation, any_rule_matches},
+};
+use boss_server_registry::{leader::Write, webhooks::Webhooks};
 use serde_json::json;
 
-use super::leader::Write;
-use crate::{
-    admission::{
-        self, LeaderInputs, Policies, Refusal,
-        pools::Claims,
-        webhooks::{Operation, any_rule_matches},
-    },
-    auth::Identity,
-    sealing::Sealer,
-    webhooks::Webhooks,
-};
-
 /// The admission path of one controller.
-pub(crate) struct Admission {
+pub struct Admission {
     identity: Identity,
     policies: Policies,
     sealer: Sealer,
@@ -41,7 +36,7 @@ pub(crate) struct Admission {
 impl Admission {
     /// Creates the admission path of the named controller.
     #[must_use]
-    pub(crate) fn new(name: &str, sealer: Sealer, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(name: &str, sealer: Sealer, clock: Arc<dyn Clock>) -> Self {
         Self {
             identity: Identity::for_controller(name),
             policies: Policies::default(),
@@ -54,22 +49,17 @@ impl Admission {
 
     /// Enables the calls of webhooks. Without them, a write that one matches stays pending.
     #[must_use]
-    pub(crate) fn with_webhooks(self, webhooks: Webhooks) -> Self {
+    pub fn with_webhooks(self, webhooks: Webhooks) -> Self {
         Self { webhooks: Some(webhooks), ..self }
     }
 
     /// Begins a round of planning, within which identical writes are for different objects.
-    pub(crate) fn begin_round(&mut self) {
+    pub fn begin_round(&mut self) {
         self.round = Some(self.round.map_or(0, |round| round + 1));
     }
 
     /// Replaces an object if it is unchanged. The write is admitted only if a webhook asks for it.
-    pub(crate) fn update(
-        &self,
-        view: &View,
-        observed: &Record,
-        object: Object,
-    ) -> Result<Write, Refusal> {
+    pub fn update(&self, view: &View, observed: &Record, object: Object) -> Result<Write, Refusal> {
         if !any_rule_matches(view, observed.kind(), Operation::Update) {
             return Ok(Write::update(observed, object));
         }
@@ -77,7 +67,7 @@ impl Admission {
     }
 
     /// Admits the replacement of an object, on the condition that it is unchanged.
-    pub(crate) fn replace(
+    pub fn replace(
         &self,
         view: &View,
         observed: &Record,
@@ -91,7 +81,7 @@ impl Admission {
     }
 
     /// Admits the deletion of an object, if a webhook asks for it.
-    pub(crate) fn check_delete(&self, view: &View, observed: &Record) -> Result<(), Refusal> {
+    pub fn check_delete(&self, view: &View, observed: &Record) -> Result<(), Refusal> {
         if !any_rule_matches(view, observed.kind(), Operation::Delete) {
             return Ok(());
         }
@@ -105,13 +95,13 @@ impl Admission {
     }
 
     /// Admits the creation of an object and returns the write.
-    pub(crate) fn create(&self, view: &View, object: Object) -> Result<Write, Refusal> {
+    pub fn create(&self, view: &View, object: Object) -> Result<Write, Refusal> {
         let request = CreateRequest { object: Some(object), ..CreateRequest::default() };
         self.admit(view, &request, admission::Write::Create)
     }
 
     /// Admits the claim of one pod.
-    pub(crate) fn claim(&self, view: &View, request: &ClaimRequest) -> Result<Write, Refusal> {
+    pub fn claim(&self, view: &View, request: &ClaimRequest) -> Result<Write, Refusal> {
         let claims = Claims { request, indexes: &[0], silent_nodes: &BTreeSet::new() };
         self.run(view, request, |view, inputs| {
             let mut operations = admission::pools::admit(view, &self.identity, &claims, inputs)?;
@@ -121,12 +111,7 @@ impl Admission {
 
     /// Admits a change of a workload's replicas, on the condition that it is unchanged since
     /// `observed`.
-    pub(crate) fn scale(
-        &self,
-        view: &View,
-        observed: &Record,
-        replicas: u32,
-    ) -> Result<Write, Refusal> {
+    pub fn scale(&self, view: &View, observed: &Record, replicas: u32) -> Result<Write, Refusal> {
         let uid = Some(observed.uid().to_string());
         let request = PatchRequest {
             key: Some(observed.key.to_proto()),

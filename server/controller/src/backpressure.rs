@@ -25,12 +25,12 @@ const OUTSTANDING_MAX_FOR_SMALL: usize = 2_000;
 /// How long a report is awaited. The node may be down, or the pod slow to stop.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a waiting controller checks again.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Tracks the pods that were bound or asked to stop, and have not been reported on since. Cheap to
 /// clone.
 #[derive(Clone)]
-pub(crate) struct Backpressure {
+pub struct Backpressure {
     /// The deadline of each outstanding report.
     report_deadlines: Arc<Mutex<HashMap<Uid, Duration>>>,
     clock: Arc<dyn Clock>,
@@ -44,7 +44,7 @@ impl Backpressure {
 
     /// Updates the outstanding reports from pod events, in a cluster with `nodes` nodes. No report
     /// is expected from a node that is not ready.
-    pub(crate) fn apply_events(
+    pub fn apply_events(
         &self,
         events: &[Arc<Event>],
         nodes: usize,
@@ -73,7 +73,7 @@ impl Backpressure {
     }
 
     /// Returns whether this many pods may be created, bound or deleted now.
-    pub(crate) fn allows(&self, pods: usize) -> bool {
+    pub fn allows(&self, pods: usize) -> bool {
         let max =
             if pods > SMALL_BATCH { OUTSTANDING_MAX_FOR_LARGE } else { OUTSTANDING_MAX_FOR_SMALL };
         let mut deadlines = self.lock();
@@ -85,12 +85,12 @@ impl Backpressure {
     }
 
     /// Returns whether a batch of any size is allowed.
-    pub(crate) fn allows_any(&self) -> bool {
+    pub fn allows_any(&self) -> bool {
         self.allows(usize::MAX)
     }
 
     /// Waits until [`Self::allows`] returns true.
-    pub(crate) async fn wait(&self, pods: usize) {
+    pub async fn wait(&self, pods: usize) {
         while !self.allows(pods) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -104,9 +104,9 @@ impl Backpressure {
 #[cfg(test)]
 mod tests {
     use boss_base::clock::testing::ManualClock;
+    use boss_server_fixtures::{pod, spec};
 
     use super::*;
-    use crate::scheduler::tests::{pod, spec};
 
     /// Returns events for pods that were on the node `from` and are now on n1.
     fn changes(count: usize, from: &str) -> Vec<Arc<Event>> {

@@ -5,19 +5,19 @@ use boss_proto::v1::Condition;
 
 /// The desired content of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DesiredCondition<'a> {
+pub struct DesiredCondition<'a> {
     /// The type, such as `Ready` or `PodScheduled`.
-    pub(crate) r#type: &'a str,
+    pub r#type: &'a str,
     /// True, False or Unknown.
-    pub(crate) status: &'a str,
+    pub status: &'a str,
     /// A reason in CamelCase.
-    pub(crate) reason: &'a str,
+    pub reason: &'a str,
     /// A human-readable message.
-    pub(crate) message: &'a str,
+    pub message: &'a str,
 }
 
 /// Sets a condition at `now_ms`. Returns whether anything changed.
-pub(crate) fn set(
+pub fn set(
     conditions: &mut Vec<Condition>,
     desired: DesiredCondition<'_>,
     generation: u32,
@@ -50,7 +50,7 @@ pub(crate) fn set(
 
 /// Returns the status of a condition; empty if it is absent.
 #[must_use]
-pub(crate) fn status<'a>(conditions: &'a [Condition], r#type: &str) -> &'a str {
+pub fn status<'a>(conditions: &'a [Condition], r#type: &str) -> &'a str {
     conditions
         .iter()
         .find(|condition| condition.r#type == r#type)
@@ -59,7 +59,7 @@ pub(crate) fn status<'a>(conditions: &'a [Condition], r#type: &str) -> &'a str {
 
 /// Converts milliseconds since the Unix epoch to a protobuf timestamp.
 #[must_use]
-pub(crate) fn timestamp(unix_ms: u64) -> pbjson_types::Timestamp {
+pub fn timestamp(unix_ms: u64) -> pbjson_types::Timestamp {
     let seconds = i64::try_from(unix_ms / 1_000).unwrap_or(i64::MAX);
     // The remainder is below 1,000, so the product fits into an `i32`.
     let nanos = i32::try_from(unix_ms % 1_000 * 1_000_000).unwrap_or(0);

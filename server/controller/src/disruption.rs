@@ -5,20 +5,17 @@ use std::sync::Arc;
 
 use boss_proto::v1::Pod;
 use boss_raft::state::{Outcome, Record, Rejection, View};
+use boss_server_objects::pods::is_active;
+use boss_server_registry::leader::{Error, Leader, Write};
 
-use super::pods::is_active;
-use crate::controllers::{
-    conditions::{self, DesiredCondition},
-    driver::Error,
-    leader::{Leader, Write},
-};
+use crate::conditions::{self, DesiredCondition};
 
 /// The number of conflicts after which a pod is deleted without the condition, so that a pod that
 /// keeps changing cannot escape deletion.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Sets the `DisruptionTarget` condition.
-pub(super) fn set_disruption_target(pod: &mut Pod, reason: &str, message: &str, now_ms: u64) {
+pub fn set_disruption_target(pod: &mut Pod, reason: &str, message: &str, now_ms: u64) {
     let generation = pod.metadata.as_ref().map_or(0, |metadata| metadata.generation);
     let desired = DesiredCondition { r#type: "DisruptionTarget", status: "True", reason, message };
     conditions::set(
@@ -31,7 +28,7 @@ pub(super) fn set_disruption_target(pod: &mut Pod, reason: &str, message: &str, 
 
 /// Sets the condition on each pod with its message, and then deletes the pod. Returns one outcome
 /// for each deletion.
-pub(super) async fn delete(
+pub async fn delete(
     leader: &Leader,
     pods: &[(Arc<Record>, String)],
     reason: &str,

@@ -4,14 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_base::{backoff::Backoff, clock::Clock, stage_cpu::StageCpu};
-use boss_raft::{Leadership, ProposeError};
+use boss_raft::Leadership;
+use boss_server_registry::leader::Error;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Compares the desired state with the observed state, and acts on the difference. Wake-ups carry
 /// no data, so reconciling must be idempotent.
-pub(crate) trait Controller: Send + 'static {
+pub trait Controller: Send + 'static {
     /// The name in logs, events and the caller of its writes, such as `node-health`.
     const NAME: &'static str;
 
@@ -44,27 +45,11 @@ impl<C: Controller> AnyController for C {
 
 /// The trigger of the next reconcile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextRun {
+pub enum NextRun {
     /// On the next change.
     OnChange,
     /// On the next change, or after this time at the latest.
     Within(Duration),
-}
-
-/// The reason why a reconcile failed. It is retried with backoff.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    /// The write was not proposed, or its outcome is unknown.
-    #[error("the outcome of a write is unknown: {0}")]
-    Propose(#[from] ProposeError),
-    /// Apply rejected a controller's write, which indicates a bug or a newer leader.
-    #[error("{subject} was refused: {reason}")]
-    Refused {
-        /// The subject of the write.
-        subject: String,
-        /// The reason for the rejection.
-        reason: String,
-    },
 }
 
 /// The first delay after an error.
@@ -138,6 +123,7 @@ mod tests {
 
     use boss_base::clock::SystemClock;
     use boss_proto::ids::ServerId;
+    use boss_raft::ProposeError;
     use tokio::sync::Notify;
 
     use super::*;

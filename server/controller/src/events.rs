@@ -17,17 +17,16 @@ use boss_proto::{
     object::Resource,
     v1::{Event, ObjectMeta, ObjectReference},
 };
-use boss_raft::state::View;
+use boss_raft::state::{Record, View};
+use boss_server_admission::{DEFAULT_NAMESPACE, events::is_reserved};
+use boss_server_objects::fnv1a;
+use boss_server_registry::leader::{Error, Leader, Write};
 use tokio::sync::Notify;
 
 use self::rate_limit::RateLimit;
 use super::{
     conditions::timestamp,
-    driver::{Controller, Error, NextRun},
-    leader::{Leader, Write},
-};
-use crate::{
-    admission::events::is_reserved, controllers::maintenance::bootstrap::DEFAULT_NAMESPACE,
+    driver::{Controller, NextRun},
 };
 
 /// The maximum number of buffered events. Further ones are dropped, because events are diagnostics,
@@ -43,7 +42,7 @@ const SHORT_BATCHES_MAX: u32 = 8;
 
 /// The type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EventType {
+pub enum EventType {
     /// An expected occurrence.
     Normal,
     /// A problem that may need attention.
@@ -52,17 +51,17 @@ pub(crate) enum EventType {
 
 /// An event to record.
 #[derive(Debug, Clone)]
-pub(crate) struct NewEvent {
+pub struct NewEvent {
     /// The object that the event is about.
-    pub(crate) involved_object: ObjectReference,
+    pub involved_object: ObjectReference,
     /// The reporting controller.
-    pub(crate) source: &'static str,
+    pub source: &'static str,
     /// A reason in CamelCase.
-    pub(crate) reason: &'static str,
+    pub reason: &'static str,
     /// A human-readable message. The Event shows the latest one.
-    pub(crate) message: String,
+    pub message: String,
     /// The event's type.
-    pub(crate) event_type: EventType,
+    pub event_type: EventType,
 }
 
 /// The object uid, source and reason by which occurrences are aggregated.
@@ -78,7 +77,7 @@ struct PendingEvent {
 
 /// The buffer in which controllers record events. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Recorder {
+pub struct Recorder {
     pending: Arc<Mutex<BTreeMap<AggregationKey, PendingEvent>>>,
     arrived: Arc<Notify>,
     clock: Arc<dyn Clock>,
@@ -92,7 +91,7 @@ impl Recorder {
     }
 
     /// Buffers an event. Never blocks.
-    pub(crate) fn record(&self, event: NewEvent) {
+    pub fn record(&self, event: NewEvent) {
         debug_assert!(
             is_reserved(event.source),
             "{} is missing in admission/events.rs",
@@ -247,12 +246,14 @@ fn key_of(event: &NewEvent) -> Key {
     Key::new(Kind::Event, namespace, format!("{}-{hash:016x}", prefix.trim_end_matches('-')))
 }
 
-/// FNV-1a: stable over versions of Boss and Rust, which the standard hasher is not.
-pub(crate) fn fnv1a(parts: &[&str]) -> u64 {
-    let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+/// Returns the reference to an object for an event.
+pub fn reference(record: &Record) -> ObjectReference {
+    ObjectReference {
+        kind: record.key.kind.to_string(),
+        namespace: record.key.namespace.clone(),
+        name: record.key.name.clone(),
+        uid: record.metadata().uid.clone(),
+    }
 }
 
 #[cfg(test)]

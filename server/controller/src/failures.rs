@@ -17,17 +17,18 @@ use boss_proto::{
     v1::{Condition, Object, object::Body},
 };
 use boss_raft::{ApplyVersion, state::Record};
+use boss_server_admission::events::is_reserved;
+use boss_server_objects::scan::scan;
+use boss_server_registry::leader::{Error, FailureReporter, Leader, Write};
 use tokio::sync::Notify;
 
 use super::{
     ControllerContext,
     conditions::{self, DesiredCondition},
-    driver::{Controller, Error, NextRun},
+    driver::{Controller, NextRun},
     events::{EventType, NewEvent, Recorder},
-    leader::{Leader, Write},
-    maintenance::node_health::reference,
 };
-use crate::{admission::events::is_reserved, scan::scan};
+use crate::events::reference;
 
 /// The type of the condition.
 const CONTROLLER_FAILURE: &str = "ControllerFailure";
@@ -82,11 +83,29 @@ struct ObjectFailures {
 
 /// The current failures, by the uid of their object. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Failures {
+pub struct Failures {
     by_uid: Arc<Mutex<BTreeMap<String, ObjectFailures>>>,
     changed: Arc<Notify>,
     events: Recorder,
     clock: Arc<dyn Clock>,
+}
+
+impl FailureReporter for Failures {
+    fn report(&self, record: &Record, source: &'static str, reason: &'static str, message: String) {
+        Self::report(self, record, source, reason, message);
+    }
+
+    fn record_write(
+        &self,
+        record: &Record,
+        source: &'static str,
+        rejection: Option<(&'static str, String)>,
+    ) {
+        match rejection {
+            Some((reason, message)) => self.report_as(record, (source, true), reason, message),
+            None => self.remove(&record.metadata().uid, (source, true)),
+        }
+    }
 }
 
 impl Failures {
@@ -96,7 +115,7 @@ impl Failures {
 
     /// Reports that the controller `source` cannot do its work for the object. Records an event if
     /// the message is new.
-    pub(crate) fn report(
+    pub fn report(
         &self,
         record: &Record,
         source: &'static str,
@@ -106,8 +125,8 @@ impl Failures {
         self.report_as(record, (source, false), reason, message);
     }
 
-    /// Like [`Self::report`], for a controller that records the event itself.
-    pub(crate) fn set_condition(
+    /// Like `report`, for a controller that records the event itself.
+    pub fn set_condition(
         &self,
         record: &Record,
         source: &'static str,
@@ -118,21 +137,8 @@ impl Failures {
     }
 
     /// Ends the failure that `source` has reported for the object with this uid, if any.
-    pub(crate) fn resolve(&self, uid: &str, source: &'static str) {
+    pub fn resolve(&self, uid: &str, source: &'static str) {
         self.remove(uid, (source, false));
-    }
-
-    /// Records the outcome of a write for the object: the reason and message of its rejection, if any.
-    pub(super) fn record_write(
-        &self,
-        record: &Record,
-        source: &'static str,
-        rejection: Option<(&'static str, String)>,
-    ) {
-        match rejection {
-            Some((reason, message)) => self.report_as(record, (source, true), reason, message),
-            None => self.remove(&record.metadata().uid, (source, true)),
-        }
     }
 
     fn report_as(

@@ -12,28 +12,27 @@ use boss_raft::{
     WatchError, Watcher,
     state::{Event, EventKind},
 };
-
-use super::leader::Leader;
-use super::maintenance::pod_addresses::is_short_of_addresses;
+use boss_server_objects::nodes::is_short_of_addresses;
+use boss_server_registry::leader::Leader;
 
 /// The batching delay for each hundred nodes, which keeps the scans at a few percent of a CPU.
 const DELAY_PER_HUNDRED_NODES: Duration = Duration::from_millis(20);
 
 /// Changes of the nodes' existence, labels, specs, conditions, own addresses and pod ranges.
-pub(crate) struct NodeChanges {
+pub struct NodeChanges {
     leader: Leader,
     watcher: Watcher,
 }
 
 impl NodeChanges {
     /// Subscribes to future changes.
-    pub(crate) fn new(leader: &Leader) -> Self {
+    pub fn new(leader: &Leader) -> Self {
         Self { leader: leader.clone(), watcher: leader.watch(Kind::Node, leader.view().revision()) }
     }
 
     /// Resolves after a change. If this future is cancelled, a change may be lost, so the caller
     /// must scan the nodes anyway.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         loop {
             match self.watcher.next().await {
                 Ok(events) if events.iter().any(|event| is_relevant(event)) => break,
@@ -50,7 +49,7 @@ impl NodeChanges {
 }
 
 /// Waits for more changes to accumulate.
-pub(crate) async fn wait_for_batch(leader: &Leader) {
+pub async fn wait_for_batch(leader: &Leader) {
     let delay = batch_delay(leader.view().list(Kind::Node, None).count());
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
@@ -58,12 +57,12 @@ pub(crate) async fn wait_for_batch(leader: &Leader) {
 }
 
 /// Returns the delay between two scans of this many nodes; zero for fewer than a hundred.
-pub(crate) fn batch_delay(nodes: usize) -> Duration {
+pub fn batch_delay(nodes: usize) -> Duration {
     DELAY_PER_HUNDRED_NODES * u32::try_from(nodes.min(10_000) / 100).unwrap_or(0)
 }
 
 /// Returns a node's conditions; empty before its first status.
-pub(crate) fn conditions_of(node: &Node) -> &[Condition] {
+pub fn conditions_of(node: &Node) -> &[Condition] {
     node.status.as_ref().map_or(&[][..], |status| &status.conditions)
 }
 

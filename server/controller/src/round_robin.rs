@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 /// Takes one item from each group in turn, until all groups are empty.
-pub(crate) fn round_robin<G: IntoIterator>(
+pub fn round_robin<G: IntoIterator>(
     groups: impl Iterator<Item = G>,
 ) -> impl Iterator<Item = G::Item> {
     let mut groups: VecDeque<_> = groups.map(G::into_iter).collect();

@@ -6,14 +6,14 @@ use boss_proto::key::Key;
 
 /// A set of deadlines, keyed by object.
 #[derive(Debug, Default)]
-pub(super) struct Timers {
+pub struct Timers {
     ordered: BTreeSet<(u64, Key)>,
     times: HashMap<Key, u64>,
 }
 
 impl Timers {
     /// Replaces the object's time; `None` removes it.
-    pub(super) fn set(&mut self, key: &Key, at_ms: Option<u64>) {
+    pub fn set(&mut self, key: &Key, at_ms: Option<u64>) {
         if let Some((key, before)) = self.times.remove_entry(key) {
             self.ordered.remove(&(before, key));
         }
@@ -24,17 +24,17 @@ impl Timers {
     }
 
     /// Returns all deadlines, earliest first.
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &(u64, Key)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &(u64, Key)> {
         self.ordered.iter()
     }
 
     /// Returns the deadlines that have passed, earliest first.
-    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = &(u64, Key)> {
+    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &(u64, Key)> {
         self.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms)
     }
 
     /// Returns the earliest deadline.
-    pub(super) fn next_ms(&self) -> Option<u64> {
+    pub fn next_ms(&self) -> Option<u64> {
         self.ordered.first().map(|(at_ms, _)| *at_ms)
     }
 }

@@ -15,19 +15,14 @@ use boss_proto::{
     v1::{ApiService, ConfigMap, ObjectMeta, Secret},
 };
 use boss_raft::state::{Record, View};
-
-use crate::{
-    api_proxy::api_services::{FRONT_PROXY, certificate_key, delegated},
-    controllers::{
-        ControllerContext,
-        conditions::{self, DesiredCondition},
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    sealing::Sealer,
-    webhooks::Webhooks,
+use boss_server_access::sealing::Sealer;
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
+    conditions::{self, DesiredCondition},
+    was_written,
 };
+use boss_server_objects::api_services::{FRONT_PROXY, certificate_key, delegated};
+use boss_server_registry::webhooks::Webhooks;
 
 /// The interval between checks while there is an APIService.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -46,7 +41,7 @@ pub(crate) struct ApiServices {
 
 impl ApiServices {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext { leader, clock, sealer, webhooks, .. } = context;
         Self { changes: leader.changes(&[Kind::ApiService]), leader, clock, sealer, webhooks }
     }

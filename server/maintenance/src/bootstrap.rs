@@ -17,16 +17,13 @@ use boss_raft::{
     ApplyVersion,
     state::{Outcome, Rejection, View},
 };
+use boss_server_admission::{DEFAULT_NAMESPACE, priority::BUILT_IN, runtime};
+use boss_server_controller::{
+    Changes, Controller, Error, Leader, NextRun, Write, events::Recorder,
+};
+use boss_server_objects::SYSTEM_NAMESPACE;
 
 use super::standard_objects;
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    events::Recorder,
-    leader::{Changes, Leader, Write},
-};
-
-pub(crate) use crate::admission::{DEFAULT_NAMESPACE, SYSTEM_NAMESPACE};
-use crate::admission::{priority::BUILT_IN, runtime};
 
 /// The initial and the longest interval between checks of the apply version. A new cluster raises
 /// the version immediately, while an upgrade takes longer.
@@ -438,9 +435,9 @@ fn group_binding(group: &str, role: &str) -> Object {
 #[cfg(test)]
 mod tests {
     use boss_proto::{key::Key, v1::object::Body};
+    use boss_server_fixtures::registry_with;
 
     use super::*;
-    use crate::controllers::testing::registry_with;
 
     #[test]
     fn an_empty_registry_gets_every_built_in_object_once() {

@@ -9,22 +9,17 @@ use std::{sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind};
 use boss_raft::{Handle, state::View};
+use boss_server_access::sealing;
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, NextRun,
+    events::{EventType, NewEvent, Recorder, reference},
+};
+use boss_server_objects::SYSTEM_NAMESPACE;
+use boss_server_registry::bucket::{BackupKind, Storage};
 
 use self::{
     collection::Collector,
     interim::{Budget, Due},
-};
-use super::node_health::reference;
-use crate::{
-    admission::SYSTEM_NAMESPACE,
-    bucket::{BackupKind, Storage},
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::Changes,
-    },
-    sealing,
 };
 
 /// The longest delay before a failed backup is repeated.
@@ -54,7 +49,7 @@ pub(crate) struct BucketMaintenance {
 
 impl BucketMaintenance {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let storage = context.sessions.storage().clone();
         storage.forget_backups();
         Self {

@@ -12,16 +12,9 @@ use boss_proto::{
     v1::{ObjectMeta, Secret},
 };
 use boss_raft::state::{Event, EventKind, Record, View};
-
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    scan::scan,
-    sealing::Sealer,
-};
+use boss_server_access::sealing::Sealer;
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_objects::scan::scan;
 
 /// Each round scans the pending pods, so a burst of pods must not cause a round for each.
 const BATCH_DELAY: Duration = Duration::from_millis(50);

@@ -4,12 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_proto::kind::Kind;
 use boss_raft::state::{Record, View};
-
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
-    was_written,
-};
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 
 /// The maximum number of deletes in a round, so that other writes can interleave.
 const DELETES_MAX: usize = 256;

@@ -5,12 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::Event};
 use boss_raft::state::{Record, View};
-
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Leader, Write},
-    was_written,
-};
+use boss_server_controller::{Controller, Error, Leader, NextRun, Write, was_written};
 
 /// How long an event is kept.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);

@@ -18,18 +18,14 @@ use boss_proto::{
     v1::{Object, ObjectReference, OwnerReference},
 };
 use boss_raft::state::{Event, EventKind, Record, View, finalizers};
-
-use crate::{
-    controllers::{
-        backpressure::Backpressure,
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Leader, Write},
-        round_robin::round_robin,
-        was_written,
-    },
-    scan::scan,
+use boss_server_controller::{
+    Controller, Error, Leader, NextRun, Write,
+    backpressure::Backpressure,
+    events::{EventType, NewEvent, Recorder},
+    round_robin::round_robin,
+    was_written,
 };
+use boss_server_objects::scan::scan;
 
 /// The maximum number of writes in a round, so that other writes can interleave.
 const WRITES_MAX: usize = 256;
@@ -392,9 +388,9 @@ mod tests {
         raft::v1::{Create, Delete, operation::Action},
         v1::{self, ConfigMap, Namespace, ObjectMeta, Propagation},
     };
+    use boss_server_fixtures::{registry_of, view_after};
 
     use super::*;
-    use crate::controllers::testing::{registry_of, view_after};
 
     fn map(name: &str, owner: &str) -> ConfigMap {
         let owner = OwnerReference {

@@ -17,17 +17,12 @@ use boss_proto::{
     v1::{self, ImageIndexSpec, image_content_call::Body},
 };
 use boss_raft::state::{Record, View};
-use bytes::Bytes;
-
-use crate::{
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-    },
-    image_indexes::{access, is_leased, object_name, spec},
-    sessions::Sessions,
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
 };
+use boss_server_objects::image_indexes::{access, is_leased, object_name, spec};
+use boss_server_sessions::Sessions;
+use bytes::Bytes;
 
 /// The minimum interval between passes, each of which reads every ImageIndex.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,7 +45,7 @@ pub(crate) struct ImageIndexes {
 }
 
 impl ImageIndexes {
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext { leader, sessions, clock, .. } = context;
         Self {
             changes: leader.changes(&[Kind::ImageIndex]),

@@ -16,12 +16,8 @@ use boss_raft::{
     ApplyVersion,
     state::{Event, View},
 };
-
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
-};
-use crate::reads::is_api_address_taken;
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write};
+use boss_server_registry::reads::is_api_address_taken;
 
 const PORT_NAME: &str = "https";
 /// How soon a change of the members or of the apply version is noticed.

@@ -6,12 +6,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use boss_proto::{ids::Revision, key::Key, kind::Kind, object::Resource, v1::Lease};
 use boss_raft::state::{Record, View};
-
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
-    was_written,
-};
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 
 /// Deletes expired leases.
 pub(crate) struct Leases {
@@ -93,9 +88,9 @@ fn duration(record: &Record) -> Duration {
 #[cfg(test)]
 mod tests {
     use boss_proto::v1::{LeaseSpec, Namespace, Object, ObjectMeta};
+    use boss_server_fixtures::registry_of;
 
     use super::*;
-    use crate::controllers::testing::registry_of;
 
     fn meta(name: &str, namespace: &str) -> Option<ObjectMeta> {
         Some(ObjectMeta {

@@ -13,17 +13,10 @@ use boss_proto::{
     v1::{LifecycleWebhook, LifecycleWebhookStatus},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_registry::lifecycle::Dispatcher;
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
-
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    lifecycle::Dispatcher,
-};
 
 /// The shortest time between two writes of a webhook's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,19 +13,14 @@ use boss_proto::{
     v1::{ControlPlane, ControlPlaneSpec, MembershipChange},
 };
 use boss_raft::{ChangeError, Handle, Health, MemberRefresh};
-
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    members::{
-        CANCELLED, CANCELLING, caught_up, check_quorum, finish, member_from_proto, voters_after,
-    },
-    sealing::{Sealer, active_key},
-    writes::Peers,
+use boss_server_access::sealing::{Sealer, active_key};
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_membership::{
+    CANCELLED, CANCELLING, caught_up, check_quorum, finish, member_from_proto, voters_after,
 };
+use boss_server_registry::writes::Peers;
+
+use crate::key_challenge::voters_without_key;
 
 /// How often a pending change is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -87,10 +82,14 @@ impl Membership {
     async fn missing_key_problem(&self, joining: ServerId) -> Option<String> {
         let key_id = active_key(&self.leader.view())?;
         let own_id = self.handle.server_id();
-        let missing = self
-            .sealer
-            .voters_without_key(&key_id, own_id, &[own_id, joining].into(), &self.peers)
-            .await;
+        let missing = voters_without_key(
+            &self.sealer,
+            &key_id,
+            own_id,
+            &[own_id, joining].into(),
+            &self.peers,
+        )
+        .await;
         let problems: Vec<_> =
             missing.iter().map(|(server, problem)| format!("server {server} {problem}")).collect();
         let advice = "copy the cluster's sealing key file to it, set sealing.keys in server.toml and restart it";

@@ -12,14 +12,9 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, View},
 };
-
-use crate::controllers::{
-    backpressure::Backpressure,
-    conditions,
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
-    round_robin::round_robin,
-    was_written,
+use boss_server_controller::{
+    Changes, Controller, Error, Leader, NextRun, Write, backpressure::Backpressure, conditions,
+    round_robin::round_robin, was_written,
 };
 
 /// The maximum number of deletes in a round, so that a huge namespace does not block other writes
@@ -188,9 +183,9 @@ mod tests {
         manifest,
         raft::v1::{Delete, operation::Action},
     };
+    use boss_server_fixtures::{registry_of, view_after};
 
     use super::*;
-    use crate::controllers::testing::{registry_of, view_after};
 
     #[test]
     fn a_small_namespace_is_emptied_concurrently_with_a_large_one() {

@@ -6,36 +6,33 @@ mod eviction_rate;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use boss_base::clock::Clock;
+use boss_base::{
+    clock::Clock,
+    metric_definitions::server::{NODES, NODES_AWAITING_EVICTION},
+};
 use boss_proto::{
     ids::NodeName,
     intent::Reason,
     key::Key,
     kind::Kind,
-    v1::{Condition, Node, ObjectReference},
+    v1::{Condition, Node},
 };
 use boss_raft::state::Record;
-
-use self::eviction_rate::{EvictionLimiter, NodeCounts, Rate};
-use crate::{
-    controllers::{
-        conditions::{self, DesiredCondition},
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Leader, Write},
-        node_changes::{self, NodeChanges, conditions_of},
-        was_written,
-    },
-    metric_definitions::{NODES, NODES_AWAITING_EVICTION},
-    sessions::{
-        Sessions,
-        liveness::{Timing, Verdict},
-    },
+use boss_server_controller::{
+    Controller, Error, Leader, NextRun, Write,
+    conditions::{self, DesiredCondition},
+    events::{EventType, NewEvent, Recorder, reference},
+    node_changes::{self, NodeChanges, conditions_of},
+    was_written,
+};
+use boss_server_objects::nodes::EVICTION_DELAYED;
+use boss_server_sessions::{
+    Sessions,
+    liveness::{Timing, Verdict},
 };
 
-/// The condition of a lost node that is True while its pods must not be evicted. Once it is False,
-/// its transition time is when eviction was allowed.
-pub(crate) const EVICTION_DELAYED: &str = "EvictionDelayed";
+use self::eviction_rate::{EvictionLimiter, NodeCounts, Rate};
+
 /// The eviction rate is limited for each value of this label.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The polling interval: short enough for the liveness table to detect a stalled leader, and for a
@@ -323,16 +320,6 @@ impl Change<'_> {
         let delayed = delayed
             .map(|desired| event(EVICTION_DELAYED, EventType::Warning, desired.message.to_owned()));
         ready.into_iter().chain(delayed)
-    }
-}
-
-/// Returns the reference to an object for an event.
-pub(crate) fn reference(record: &Record) -> ObjectReference {
-    ObjectReference {
-        kind: record.key.kind.to_string(),
-        namespace: record.key.namespace.clone(),
-        name: record.key.name.clone(),
-        uid: record.metadata().uid.clone(),
     }
 }
 

@@ -7,18 +7,17 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     prefix::{BITS_OF_NODE, PODS, Prefix, RANGES_PER_NODE_MAX},
-    v1::{Node, NodeStatus},
+    v1::Node,
 };
 use boss_raft::{
     ApplyVersion,
     state::{Outcome, Rejection, View},
 };
-
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
+use boss_server_controller::{
+    Changes, Controller, Error, Leader, NextRun, Write,
     node_changes::{self, NodeChanges},
 };
+use boss_server_objects::nodes::{is_ready, is_short_of_addresses, pod_cidrs};
 
 /// The range for nodes beyond the 1,024 that fit into [`PODS`]. Agents treat it like one set by an
 /// administrator.
@@ -144,8 +143,7 @@ fn allocations(view: &View) -> Vec<Write> {
     let mut blocks = blocks.filter(|prefix| host_networks.is_free(*prefix));
     // An older agent routes only the first range of each node.
     let can_extend = nodes.iter().all(|(_, node)| {
-        node.status.as_ref().is_none_or(|status| status.pod_ranges_max > 1)
-            || !crate::sessions::snapshots::is_ready(node)
+        node.status.as_ref().is_none_or(|status| status.pod_ranges_max > 1) || !is_ready(node)
     });
     let mut writes = Vec::new();
     for (record, node) in nodes.iter().filter(|(record, _)| !record.is_terminating()) {
@@ -220,26 +218,12 @@ fn additional_range(
         .or_else(|| needs_more.then(|| blocks.find(is_free))?)
 }
 
-/// Whether three quarters of the node's pod addresses are in use. The rest last until it has more.
-pub(crate) fn is_short_of_addresses(status: &NodeStatus) -> bool {
-    let ranges = status.pod_cidrs.iter().filter_map(|text| text.parse().ok());
-    let capacity: u64 = ranges.map(Prefix::pod_capacity).sum();
-    let used: usize = status.pod_addresses.iter().map(|namespace| namespace.ips.len()).sum();
-    used as u64 > capacity * 3 / 4
-}
-
-/// Returns the ranges allocated to the node.
-pub(crate) fn pod_cidrs(node: &Node) -> Vec<Prefix> {
-    let texts = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
-    texts.filter_map(|text| text.parse().ok()).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use boss_proto::v1::{Condition, NamespaceAddresses, NodeSpec, ObjectMeta};
+    use boss_proto::v1::{Condition, NamespaceAddresses, NodeSpec, NodeStatus, ObjectMeta};
+    use boss_server_fixtures::registry_with;
 
     use super::*;
-    use crate::controllers::testing::registry_with;
 
     fn node(name: &str, allocated: &str, used: &str) -> Node {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();

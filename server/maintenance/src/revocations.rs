@@ -5,15 +5,8 @@ use std::{sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::Revocation};
 use boss_raft::state::{Record, View};
-
-use crate::{
-    admission::REVOCATION_MARGIN,
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Leader, Write},
-        was_written,
-    },
-};
+use boss_server_admission::REVOCATION_MARGIN;
+use boss_server_controller::{Controller, Error, Leader, NextRun, Write, was_written};
 
 /// The interval between sweeps. Keeping a revocation longer does no harm.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -64,10 +57,10 @@ fn expired(view: &View, now: u64) -> Vec<Arc<Record>> {
 mod tests {
     use boss_proto::v1::{ObjectMeta, RevocationSpec};
     use boss_raft::state::credentials::Target;
+    use boss_server_fixtures::registry_with;
     use pbjson_types::Timestamp;
 
     use super::*;
-    use crate::controllers::testing::registry_with;
 
     const NOW: u64 = 1_800_000_000;
 

@@ -7,13 +7,8 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, View},
 };
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 use prost::Message;
-
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
-    was_written,
-};
 
 const VERSION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 

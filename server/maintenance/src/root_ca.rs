@@ -17,16 +17,9 @@ use boss_raft::{
     ApplyVersion,
     state::{Event, EventKind, Record, View},
 };
-
-use crate::{
-    admission::KUBERNETES_NAMESPACES,
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    scan::scan,
-};
+use boss_server_admission::KUBERNETES_NAMESPACES;
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_objects::scan::scan;
 
 const NAME: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";

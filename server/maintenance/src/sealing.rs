@@ -17,17 +17,14 @@ use boss_raft::{
     Handle,
     state::{Record, View},
 };
+use boss_server_access::sealing::{
+    self, ACTIVE, RETIRED, RETIRING, Sealer, WAITING, keys_in_phase,
+};
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_registry::writes::Peers;
 use pbjson_types::Timestamp;
 
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    sealing::{self, ACTIVE, RETIRED, RETIRING, Sealer, WAITING, keys_in_phase},
-    writes::Peers,
-};
+use crate::key_challenge::voters_without_key;
 
 /// The annotation on the active key that requests a rotation.
 const ROTATE_ANNOTATION: &str = "boss.dev/rotate";
@@ -188,10 +185,9 @@ impl Sealing {
     /// Describes the voters that have not proven that they hold a key; empty if all have.
     async fn describe_missing_key(&self, key_id: &str) -> String {
         let voters = self.handle.status().voters.iter().copied().collect();
-        let missing = self
-            .sealer
-            .voters_without_key(key_id, self.handle.server_id(), &voters, &self.peers)
-            .await;
+        let missing =
+            voters_without_key(&self.sealer, key_id, self.handle.server_id(), &voters, &self.peers)
+                .await;
         let problems: Vec<_> =
             missing.iter().map(|(server, problem)| format!("server {server} {problem}")).collect();
         if problems.is_empty() {
@@ -358,7 +354,11 @@ mod tests {
             .collect();
         let Batch { writes, resealed: done, problems } = Batch::reseal(&stale, |record| {
             let is_broken = record.key.name.starts_with("broken");
-            if is_broken { Err(sealing::Error::Unreadable) } else { Ok(record.object.clone()) }
+            if is_broken {
+                Err(boss_server_access::sealing::Error::Unreadable)
+            } else {
+                Ok(record.object.clone())
+            }
         });
         assert_eq!((writes.len(), done["old"]), (BATCH_SIZE, BATCH_SIZE as u64));
         assert!(problems["old"].contains("cannot be decoded"), "{problems:?}");

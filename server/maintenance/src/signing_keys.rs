@@ -13,16 +13,10 @@ use boss_proto::{
     v1::{ObjectMeta, SigningKey, SigningKeySpec},
 };
 use boss_raft::state::{Record, View};
+use boss_server_access::sealing::{Sealer, active_key};
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_objects::timestamp_at;
 use pbjson_types::Timestamp;
-
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    sealing::{Sealer, active_key},
-};
 
 /// The annotation on the newest key that requests a rotation.
 const ROTATE_ANNOTATION: &str = "boss.dev/rotate";
@@ -72,7 +66,7 @@ impl SigningKeys {
         let spec = SigningKeySpec {
             public_key: key.public_key().to_vec().into(),
             sealed_private_key: Some(sealed),
-            active_from: Some(timestamp(active_from)),
+            active_from: Some(timestamp_at(active_from)),
             ..SigningKeySpec::default()
         };
         Ok(SigningKey { metadata, spec: Some(spec), ..SigningKey::default() })
@@ -170,18 +164,15 @@ fn retired_key(record: &Record, retired_from: u64) -> Option<SigningKey> {
     let mut key = SigningKey::from_object(&record.object)?.clone();
     key.metadata.as_mut()?.annotations.remove(ROTATE_ANNOTATION);
     let spec = key.spec.as_mut()?;
-    spec.retired_from = Some(timestamp(retired_from));
-    spec.removed_from =
-        Some(timestamp(retired_from + TOKEN_LIFETIME_MAX.as_secs() + CLOCK_SKEW_MARGIN.as_secs()));
+    spec.retired_from = Some(timestamp_at(retired_from));
+    spec.removed_from = Some(timestamp_at(
+        retired_from + TOKEN_LIFETIME_MAX.as_secs() + CLOCK_SKEW_MARGIN.as_secs(),
+    ));
     Some(key)
 }
 
 fn seconds(time: Option<Timestamp>) -> Option<u64> {
     time.map(|time| u64::try_from(time.seconds).unwrap_or(0))
-}
-
-fn timestamp(seconds: u64) -> Timestamp {
-    Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanos: 0 }
 }
 
 #[cfg(test)]

@@ -16,18 +16,13 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, View},
 };
+use boss_server_admission::{KUBERNETES_NAMESPACES, role_confirmation::CONFIRMED};
+use boss_server_controller::{
+    Write,
+    events::{EventType, NewEvent, reference},
+};
 
-use super::{
-    bootstrap::{allow_all_rule, metadata_named, namespace, role, rule},
-    node_health::reference,
-};
-use crate::{
-    admission::{KUBERNETES_NAMESPACES, role_confirmation::CONFIRMED},
-    controllers::{
-        events::{EventType, NewEvent},
-        leader::Write,
-    },
-};
+use super::bootstrap::{allow_all_rule, metadata_named, namespace, role, rule};
 
 /// With the value `false`, keeps `view` or `edit` from aggregating other roles.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
@@ -167,9 +162,9 @@ fn grants(binding: &Record, role: &Key) -> bool {
 #[cfg(test)]
 mod tests {
     use boss_proto::manifest;
+    use boss_server_fixtures::registry_at_version;
 
     use super::*;
-    use crate::controllers::testing::registry_at_version;
 
     /// Returns the numbers of writes and of warnings, without and with the confirmation.
     fn counts(stored: &str) -> [(usize, usize); 2] {

@@ -5,19 +5,14 @@ use std::{sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind, limits::TOKEN_LIFETIME_MAX, object::Resource, v1::Secret};
 use boss_raft::state::{Event, EventKind, Record, View};
-
-use crate::{
-    admission::token_secrets::ACCOUNT_UID,
-    api::TokenIssuer,
+use boss_server_access::{
     auth::{Authenticator, service_account_uid},
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    scan::scan,
     sealing::Sealer,
 };
+use boss_server_admission::token_secrets::ACCOUNT_UID;
+use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
+use boss_server_membership::token_issuer::Issuer as TokenIssuer;
+use boss_server_objects::scan::scan;
 
 /// Tokens are renewed early, because users copy them out of the cluster.
 const RENEWAL_AGE: Duration = Duration::from_secs(24 * 3_600);

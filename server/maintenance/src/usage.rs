@@ -7,26 +7,16 @@ use std::{
 };
 
 use boss_base::clock::Clock;
-use boss_proto::{
-    ids::Uid,
-    kind::Kind,
-    v1::{ObjectMeta, UsageBatch, UsageRecord},
-};
+use boss_proto::{kind::Kind, v1::UsageBatch};
 use boss_raft::state::{ApplyVersion, Outcome, View};
-use futures_util::{StreamExt, stream};
-
-use crate::{
-    accounting::{
-        self,
-        update::{self, Change},
-    },
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Leader, Write},
-    },
-    scan::scan,
-    sessions::{Sessions, snapshots::is_ready},
+use boss_server_controller::{Controller, Error, Leader, NextRun};
+use boss_server_objects::{nodes::is_ready, scan::scan};
+use boss_server_registry::accounting::{
+    self,
+    update::{self, Change, usage_transaction},
 };
+use boss_server_sessions::Sessions;
+use futures_util::{StreamExt, stream};
 
 /// Stretches the interval in large clusters, because each node may have to open a connection.
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(60);
@@ -165,23 +155,4 @@ impl UsageCollector {
             outcome => Ok(matches!(outcome, Some(Outcome::Txn { .. }))),
         }
     }
-}
-
-/// Returns a write that makes all the changes, or none if one of the records has changed.
-pub(crate) fn usage_transaction(changes: Vec<Change>) -> Write {
-    let object = |metadata, spec| UsageRecord {
-        metadata: Some(metadata),
-        spec: Some(spec),
-        ..UsageRecord::default()
-    };
-    Write::transaction(changes.into_iter().map(|change| match change {
-        Change::Create(name, spec) => {
-            let uid = Uid::random().to_string();
-            Write::create(object(ObjectMeta { name, uid, ..ObjectMeta::default() }, spec))
-        }
-        Change::Update(record, spec) => {
-            Write::update(&record, object(record.metadata().clone(), spec))
-        }
-        Change::Delete(record) => Write::delete_unchanged(&record),
-    }))
 }

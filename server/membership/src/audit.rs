@@ -30,12 +30,13 @@ const COMMIT_AFTER_SECONDS: u64 = 30;
 const LOST_HEADS_MAX: usize = 16;
 
 impl Members {
+    /// Adds the state of this server's audit log to its status.
     pub(crate) fn describe_audit(&self, status: &mut ServerStatus) {
         status.audit = self.0.audit.state();
     }
 
     /// Commits audit heads periodically whenever this server is the leader.
-    pub(crate) async fn run_audit_head_loop(self, token: CancellationToken) {
+    pub async fn run_audit_head_loop(self, token: CancellationToken) {
         let poll = async {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;

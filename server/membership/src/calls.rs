@@ -11,17 +11,18 @@ use boss_proto::{
     v1::{CreateJoinTokenRequest, RevocationSpec, RevokeCertificatesRequest},
 };
 use boss_raft::state::{credentials::Target, rbac::Attributes};
+use boss_server_access::{
+    auth::{self, Identity},
+    error::{Error, status, write},
+};
+use boss_server_admission::authorize;
+use boss_server_registry::writes;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use prost::Message;
 use tonic::Code;
 
 use super::{Members, on_behalf_of::Delegation};
-use crate::{
-    admission::authorize,
-    auth::Identity,
-    error::{Error, status},
-    writes,
-};
 
 /// The non-resource path that a role must allow in order to compare the members' state hashes.
 pub const CLUSTER_HASHES_PATH: &str = "/cluster/hashes";
@@ -35,22 +36,38 @@ const NODES_ROLE: &str = "system:node";
 
 /// A leader-only RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LeaderRpc {
+pub enum LeaderRpc {
+    /// Begins to add a server.
     AddServer,
+    /// Begins to remove a server.
     RemoveServer,
+    /// Begins to replace a server with a new one.
     ReplaceServer,
+    /// Cancels the membership change in progress.
     CancelChange,
+    /// Hands the leadership to another server.
     TransferLeader,
+    /// Creates a token with which servers or nodes join.
     CreateJoinToken,
+    /// Revokes a join token.
     RevokeJoinToken,
+    /// Compacts the Raft log.
     Compact,
+    /// Writes a backup to the bucket.
     Backup,
+    /// Compares the servers' states.
     CheckHashes,
+    /// Admits a server with a join token.
     Join,
+    /// Admits a node with a join token.
     JoinNode,
+    /// Renews a certificate.
     RenewNode,
+    /// Revokes certificates.
     RevokeCertificates,
+    /// Extends the lifetime of a Revocation.
     ExtendRevocation,
+    /// Changes the CAs that the cluster trusts.
     SetTrust,
 }
 
@@ -158,8 +175,8 @@ impl Attempt {
     fn from_local(result: Result<Bytes, Error>) -> Result<Self, Error> {
         match result {
             Ok(response) => Ok(Self::Response(response)),
-            Err(Error::Write(writes::Error::NotLeader)) => Ok(Self::NoLeader),
-            Err(Error::Write(writes::Error::Unknown { .. })) => Ok(Self::Unknown),
+            Err(Error::Write(write::Error::NotLeader)) => Ok(Self::NoLeader),
+            Err(Error::Write(write::Error::Unknown { .. })) => Ok(Self::Unknown),
             Err(error) => Err(error),
         }
     }
@@ -177,7 +194,7 @@ impl Attempt {
             {
                 Ok(Self::Unknown)
             }
-            Some(Forwarded::Refusal(refusal)) => Err(writes::Error::forwarded(refusal).into()),
+            Some(Forwarded::Refusal(refusal)) => Err(write::Error::forwarded(refusal).into()),
             None => Err(Error::Unavailable("the leader's response is empty".to_owned())),
         }
     }
@@ -194,7 +211,7 @@ fn encode(message: &impl Message) -> Bytes {
 
 impl Members {
     /// Executes the RPC on the current leader, retrying across leader changes.
-    pub(crate) async fn execute_on_leader<R: Message + Default>(
+    pub async fn execute_on_leader<R: Message + Default>(
         &self,
         identity: Option<&Arc<Identity>>,
         call: LeaderRpc,
@@ -224,8 +241,8 @@ impl Members {
                 Attempt::Unknown => may_have_happened = true,
             }
             if self.0.clock.monotonic() >= deadline {
-                let unknown = writes::Error::Unknown { retryable: true };
-                let error = if may_have_happened { unknown } else { writes::Error::NoLeader };
+                let unknown = write::Error::Unknown { retryable: true };
+                let error = if may_have_happened { unknown } else { write::Error::NoLeader };
                 return Err(error.into());
             }
             let mut leadership = self.0.raft.leadership();
@@ -261,7 +278,7 @@ impl Members {
 
     /// Handles an RPC that another server has forwarded. The caller is authenticated and authorized
     /// again.
-    pub(crate) async fn handle_forwarded(&self, forwarded: ForwardedWrite) -> ForwardedOutcome {
+    pub async fn handle_forwarded(&self, forwarded: ForwardedWrite) -> ForwardedOutcome {
         let result = match self.execute_forwarded(forwarded).await {
             Ok(response) => Forwarded::Response(response),
             Err(error) => Forwarded::Refusal(status::to_refusal(&error)),
@@ -284,14 +301,16 @@ impl Members {
     }
 
     /// Executes the RPC on this server. Never forwards it.
-    async fn execute_locally(
-        &self,
-        identity: Option<&Arc<Identity>>,
+    fn execute_locally<'a>(
+        &'a self,
+        identity: Option<&'a Arc<Identity>>,
         call: LeaderRpc,
         request: Bytes,
-    ) -> Result<Bytes, Error> {
-        self.confirm_leadership().await?;
-        self.execute(identity, call, request).await
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            self.confirm_leadership().await?;
+            self.execute(identity, call, request).await
+        })
     }
 
     /// Confirms that this server is the leader and has applied every acknowledged permission, key,
@@ -301,7 +320,7 @@ impl Members {
         self.leading_term()?;
         match tokio::time::timeout(LEADER_WAIT_TIMEOUT, self.0.raft.linearizable_read()).await {
             Ok(Ok(_view)) => self.leading_term().map(drop),
-            Ok(Err(_)) | Err(_) => Err(writes::Error::NotLeader.into()),
+            Ok(Err(_)) | Err(_) => Err(write::Error::NotLeader.into()),
         }
     }
 
@@ -317,7 +336,7 @@ impl Members {
             LeaderRpc::JoinNode => return Ok(encode(&self.join_node(decode(request)?).await?)),
             _ => {}
         }
-        let identity = identity.ok_or(crate::auth::Error::Missing)?;
+        let identity = identity.ok_or(auth::Error::Missing)?;
         let object = call.object(&request);
         let permissions = call.required_permissions(&object, &request);
         for permission in &permissions {
@@ -359,20 +378,22 @@ impl Members {
 
 #[cfg(test)]
 mod tests {
+    use boss_server_access::error::{status::to_refusal, write};
+
     use super::*;
 
     fn attempts_for(error: impl Fn() -> Error) -> [Result<Attempt, Error>; 2] {
-        let refusal = Some(Forwarded::Refusal(status::to_refusal(&error())));
+        let refusal = Some(Forwarded::Refusal(to_refusal(&error())));
         let outcome = ForwardedOutcome { result: refusal, warnings: Vec::new() };
         [Attempt::from_local(Err(error())), Attempt::from_forwarded(outcome)]
     }
 
     #[test]
     fn an_rpc_whose_leader_is_deposed_midway_is_retried() {
-        for attempt in attempts_for(|| writes::Error::Unknown { retryable: false }.into()) {
+        for attempt in attempts_for(|| write::Error::Unknown { retryable: false }.into()) {
             assert!(matches!(attempt, Ok(Attempt::Unknown)), "{attempt:?}");
         }
-        for attempt in attempts_for(|| writes::Error::NotLeader.into()) {
+        for attempt in attempts_for(|| write::Error::NotLeader.into()) {
             assert!(matches!(attempt, Ok(Attempt::NoLeader)), "{attempt:?}");
         }
         for attempt in attempts_for(|| Error::Precondition("the quorum would be lost".to_owned())) {

@@ -12,6 +12,7 @@ use boss_base::{
 };
 use boss_proto::{api_service, peer::v1::RenewServerRequest, v1::ControlPlaneSpec};
 use boss_raft::ApplyVersion;
+use boss_server_access::error;
 
 use super::{Members, SigningRequest};
 use crate::pki::{self_revocation::RevocationStatus, trust};
@@ -25,20 +26,24 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const NAMES_RETRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// The background task that manages this server's certificate and CA bundle.
-pub(crate) struct CertificateManager {
-    pub(crate) identity: tls::Identity,
-    pub(crate) members: Members,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) revocation_status: RevocationStatus,
+pub struct CertificateManager {
+    /// This server's certificate and trusted CAs.
+    pub identity: tls::Identity,
+    /// Requests renewals from the leader.
+    pub members: Members,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// Whether the current certificate is revoked.
+    pub revocation_status: RevocationStatus,
     /// Runs the blocking file operations.
-    pub(crate) tasks: Tasks,
+    pub tasks: Tasks,
 }
 
 /// A failure of one step. The next check retries it.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("{0}")]
-    Refused(#[from] crate::error::Error),
+    Refused(#[from] error::Error),
     #[error("cannot generate a key: {0}")]
     Key(#[from] boss_base::pki::Error),
     #[error("cannot write the file: {0}")]
@@ -51,7 +56,7 @@ enum Error {
 
 impl CertificateManager {
     /// Starts the periodic checks, which run until the tasks are cancelled.
-    pub(crate) fn start(self) {
+    pub fn start(self) {
         let tasks = self.tasks.clone();
         let token = self.tasks.token();
         tasks.spawn("certificate-keeper", OnExit::Log, async move {

@@ -7,13 +7,13 @@ use boss_proto::{
     v1::{self, Member as WireMember, MembershipChange},
 };
 use boss_raft::{Health, TransferError};
+use boss_server_access::error::{Error, write};
 
 use super::{
     Members, caught_up, check_quorum,
     control_plane::{self, ChangeContext, RequestedChange},
     voters_after,
 };
-use crate::{error::Error, writes};
 
 impl Members {
     pub(crate) async fn add(
@@ -143,7 +143,7 @@ impl Members {
                 return Err(Error::Precondition(reason));
             }
             raft.transfer_leader(target).await.map_err(|error| match error {
-                TransferError::NotLeader => writes::Error::NotLeader.into(),
+                TransferError::NotLeader => write::Error::NotLeader.into(),
                 TransferError::NotVoter(_)
                 | TransferError::OnlyVoter
                 | TransferError::NoVoterReachable => Error::Precondition(error.to_string()),
@@ -157,14 +157,14 @@ impl Members {
     }
 
     /// Returns the change with this number, or the one in progress.
-    pub(crate) fn change(&self, number: Option<u64>) -> Option<MembershipChange> {
+    pub fn change(&self, number: Option<u64>) -> Option<MembershipChange> {
         let spec = self.spec();
         let Some(number) = number else { return spec.change };
         spec.change.into_iter().chain(spec.finished).find(|change| change.number == number)
     }
 
     /// Returns the members as protobuf messages, with their voter status.
-    pub(crate) fn proto_members(&self) -> Vec<WireMember> {
+    pub fn proto_members(&self) -> Vec<WireMember> {
         let status = self.0.raft.status();
         let to_proto = |member: &boss_raft::Member| WireMember {
             id: member.id.0,

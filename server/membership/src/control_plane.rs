@@ -3,20 +3,19 @@
 
 use boss_proto::{
     labels,
+    lifetime::timestamp,
     limits::{FINISHED_CHANGES_MAX, REMOVED_SERVERS_MAX},
     object::Resource,
     v1::{ControlPlane, ControlPlaneSpec, Member, MembershipChange, Object},
 };
-use pbjson_types::Timestamp;
-
-use crate::error::Error;
+use boss_server_access::error::Error;
 
 /// The phase of a change that the leader is carrying out.
 pub(crate) const RUNNING: &str = "Running";
 /// The phase of a change that the leader is rolling back.
-pub(crate) const CANCELLING: &str = "Cancelling";
+pub const CANCELLING: &str = "Cancelling";
 /// The phase of a change that has been rolled back.
-pub(crate) const CANCELLED: &str = "Cancelled";
+pub const CANCELLED: &str = "Cancelled";
 /// The hint for a name or address that a member already uses.
 const TAKEN_HINT: &str =
     "choose another one; to reuse that of a lost server, first run bossctl cluster remove ID";
@@ -37,7 +36,7 @@ pub(crate) struct ChangeContext<'a> {
 }
 
 /// Returns the spec of a ControlPlane object.
-pub(crate) fn spec_of(object: &Object) -> Option<&ControlPlaneSpec> {
+pub fn spec_of(object: &Object) -> Option<&ControlPlaneSpec> {
     ControlPlane::from_object(object)?.spec.as_ref()
 }
 
@@ -178,7 +177,7 @@ pub(crate) fn cancel(spec: &mut ControlPlaneSpec, number: u64) -> Result<Members
 
 /// Finishes the change in progress. `removed` is the id of a server that is no longer accepted as a
 /// peer.
-pub(crate) fn finish(
+pub fn finish(
     spec: &mut ControlPlaneSpec,
     phase: &str,
     message: &str,
@@ -197,11 +196,6 @@ pub(crate) fn finish(
         let surplus = spec.removed_server_ids.len().saturating_sub(REMOVED_SERVERS_MAX);
         spec.removed_server_ids.drain(..surplus);
     }
-}
-
-pub(crate) fn timestamp(now_ms: u64) -> Timestamp {
-    let seconds = i64::try_from(now_ms / 1_000).unwrap_or(i64::MAX);
-    Timestamp { seconds, nanos: i32::try_from(now_ms % 1_000 * 1_000_000).unwrap_or(0) }
 }
 
 #[cfg(test)]

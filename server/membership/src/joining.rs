@@ -10,6 +10,7 @@ use boss_proto::{
     raft::v1::Caller,
     v1::{self, JoinRequest, JoinResponse, JoinToken, JoinTokenContents},
 };
+use boss_server_access::error::Error;
 use bytes::Bytes;
 
 use super::{
@@ -21,7 +22,6 @@ use super::{
     store::own_caller,
     tokens::{self, ServerJoin},
 };
-use crate::error::Error;
 
 /// The length of a token's secret in 64-bit words, the same as the random part of a session key.
 const SECRET_WORDS: usize = 4;
@@ -101,7 +101,7 @@ impl Members {
     }
 
     /// Returns the stored tokens without their secret hashes.
-    pub(crate) fn join_tokens(&self) -> Vec<JoinToken> {
+    pub fn join_tokens(&self) -> Vec<JoinToken> {
         self.spec().join_tokens.into_iter().map(tokens::without_secret).collect()
     }
 
@@ -154,11 +154,7 @@ impl Members {
 
     /// Returns the certificate of a server that has redeemed its token, signed here or by a server
     /// that has a CA key.
-    pub(crate) async fn certificate_for(
-        &self,
-        token_id: &str,
-        request: &Bytes,
-    ) -> Result<String, Error> {
+    pub async fn certificate_for(&self, token_id: &str, request: &Bytes) -> Result<String, Error> {
         let token_id = token_id.to_owned();
         let certificate_request = request.clone();
         self.obtain_certificate(&SigningRequest::Joined(SignServerRequest {

@@ -1,23 +1,31 @@
 //! Operations on cluster membership and credentials, executed on the leader. A membership change is
 //! first recorded, and then carried out by the membership controller of whichever server is the
 //! leader.
+//!
+//! It also issues certificates and tokens. It knows no node session, service or controller.
+
+#![warn(missing_docs)]
 
 mod audit;
-pub(crate) mod calls;
-pub(crate) mod certificate_manager;
-pub(crate) mod changes;
-pub(crate) mod control_plane;
-pub(crate) mod joining;
+mod calls;
+mod certificate_manager;
+mod changes;
+pub mod control_plane;
+#[cfg(test)]
+mod fuzz;
+mod joining;
 mod maintenance;
 mod node_certificates;
 mod node_joins;
-pub(crate) mod on_behalf_of;
-pub(crate) mod quorum;
-pub(crate) mod revocations;
+mod on_behalf_of;
+pub mod pki;
+mod quorum;
+mod revocations;
 mod rotation;
 mod signers;
-pub(crate) mod store;
-pub(crate) mod tokens;
+mod store;
+pub mod token_issuer;
+mod tokens;
 mod user_certificates;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -26,18 +34,21 @@ use boss_base::{clock::Clock, tls};
 use boss_proto::{
     ids::{ClusterId, ServerId},
     limits::CATCH_UP_ENTRIES_MAX,
+    v1::ServerStatus,
 };
 use boss_raft::{Handle, Health, Member};
+use boss_server_access::{audit::Audit, auth::Authenticator};
+use boss_server_registry::{bucket::Storage, writes::Peers};
 
-pub use self::quorum::QuorumLost;
-pub(crate) use self::{
-    calls::LeaderRpc,
+use self::signers::SigningRequest;
+pub use self::{
+    calls::{CLUSTER_HASHES_PATH, LeaderRpc},
+    certificate_manager::CertificateManager,
     control_plane::{CANCELLED, CANCELLING, finish, spec_of},
+    pki::signing::{Lifetimes, Signer},
     quorum::{check_quorum, voters_after},
-    signers::{SigningRequest, sign_user_response},
+    signers::sign_user_response,
 };
-pub use crate::pki::signing::{Lifetimes, Signer};
-use crate::{audit::Audit, auth::Authenticator, writes::Peers};
 
 /// The dependencies of the membership operations.
 pub struct MembersDeps {
@@ -60,7 +71,7 @@ pub struct MembersDeps {
     /// The audit log.
     pub audit: Audit,
     /// The bucket, which receives backups.
-    pub storage: crate::bucket::Storage,
+    pub storage: Storage,
 }
 
 /// The settings that a joining server needs besides its certificate.
@@ -74,11 +85,18 @@ pub struct JoinSettings {
 
 /// The membership operations. Cheap to clone.
 #[derive(Clone)]
-pub struct Members(pub(crate) Arc<MembersDeps>, Arc<node_joins::PendingJoins>);
+pub struct Members(Arc<MembersDeps>, Arc<node_joins::PendingJoins>);
 
 boss_proto::declare_send_sync!(Members { 0, 1 });
 
 impl Members {
+    /// Adds the state of this server's certificate, audit log and bucket to its status.
+    pub fn describe(&self, status: &mut ServerStatus) {
+        self.describe_certificate(status);
+        self.describe_audit(status);
+        self.0.storage.describe(status);
+    }
+
     /// Creates the operations from their dependencies.
     #[must_use]
     pub fn new(deps: MembersDeps) -> Self {
@@ -94,7 +112,7 @@ impl Members {
 
 /// Returns the members that have just responded and whose logs are close enough to count as caught
 /// up.
-pub(crate) fn caught_up(health: &[Health], last_log_index: u64) -> BTreeSet<ServerId> {
+pub fn caught_up(health: &[Health], last_log_index: u64) -> BTreeSet<ServerId> {
     let is_close = |index: u64| index.saturating_add(CATCH_UP_ENTRIES_MAX) >= last_log_index;
     let members = health
         .iter()
@@ -103,7 +121,7 @@ pub(crate) fn caught_up(health: &[Health], last_log_index: u64) -> BTreeSet<Serv
 }
 
 /// Converts a member from its protobuf message.
-pub(crate) fn member_from_proto(wire: &boss_proto::v1::Member) -> Member {
+pub fn member_from_proto(wire: &boss_proto::v1::Member) -> Member {
     let name = wire.name.clone();
     let peer = wire.peer_address.clone();
     let api = wire.api_address.clone();

@@ -10,9 +10,10 @@ use boss_proto::{
     v1,
 };
 use boss_raft::{MemberHash, ProposeError};
+use boss_server_access::error::{Error, write};
+use boss_server_registry::bucket::BackupKind;
 
 use super::{Members, control_plane, store::own_caller};
-use crate::{error::Error, writes};
 
 /// A server that does not take a snapshot within this time is skipped.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,18 +41,15 @@ impl Members {
     }
 
     pub(crate) async fn back_up(&self) -> Result<v1::BackupResponse, Error> {
-        let result = self
-            .0
-            .storage
-            .back_up(crate::bucket::BackupKind::Regular, &self.0.raft, &*self.0.clock)
-            .await;
+        let result =
+            self.0.storage.back_up(BackupKind::Regular, &self.0.raft, &*self.0.clock).await;
         // Avoid `Unavailable`, which a client would retry for as long as a backup may take.
         result.map_err(|error| Error::Precondition(error.to_string()))
     }
 
     pub(crate) async fn check_hashes(&self) -> Result<v1::CheckHashesResponse, Error> {
         let check = self.0.raft.check_hashes().await.map_err(|error| match error {
-            ProposeError::NotLeader { .. } => Error::Write(writes::Error::NotLeader),
+            ProposeError::NotLeader { .. } => Error::Write(write::Error::NotLeader),
             other => Error::Unavailable(other.to_string()),
         })?;
         let to_proto = |response: &MemberHash| v1::HashAnswer {

@@ -24,6 +24,10 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{Record, View};
+use boss_server_access::{
+    auth::Identity,
+    error::{Error, write},
+};
 use bytes::Bytes;
 
 use super::{
@@ -33,15 +37,10 @@ use super::{
     signers::SigningRequest,
     store::{EDITS_MAX, own_caller},
 };
-use crate::{
-    auth::Identity,
-    error::Error,
-    pki::{
-        approver::{self, Denied, node_subject},
-        record,
-        serials::{self, KnownCertificate},
-    },
-    writes,
+use crate::pki::{
+    approver::{self, Denied, node_subject},
+    record,
+    serials::{self, KnownCertificate},
 };
 
 impl Members {
@@ -149,7 +148,7 @@ impl Members {
     }
 
     /// Signs the request that the registry stores for the node, and no other.
-    pub(crate) async fn sign_node(&self, request: &SignNodeRequest) -> Result<String, Error> {
+    pub async fn sign_node(&self, request: &SignNodeRequest) -> Result<String, Error> {
         let signer = self.signer()?;
         let node = NodeName::from(request.node_name.clone());
         let view = self.0.raft.linearizable_read().await?;
@@ -233,7 +232,7 @@ impl Members {
                 return Ok(RevokeCertificatesResponse { serials, holder });
             }
         }
-        Err(writes::Error::KeepsChanging.into())
+        Err(write::Error::KeepsChanging.into())
     }
 
     fn node_to_revoke(
@@ -312,12 +311,12 @@ impl Members {
             let operation = upsert(stored.as_deref(), changed.clone());
             let action = operation.action;
             let preconditions = operation.preconditions;
-            let Some(action) = action else { return Err(writes::Error::KeepsChanging.into()) };
+            let Some(action) = action else { return Err(write::Error::KeepsChanging.into()) };
             if self.propose(term, caller, action, preconditions).await? {
                 return Ok(Some(changed));
             }
         }
-        Err(writes::Error::KeepsChanging.into())
+        Err(write::Error::KeepsChanging.into())
     }
 }
 

@@ -14,6 +14,7 @@ use boss_proto::{
     v1::{CertificateSigningRequestSpec, ControlPlane, ControlPlaneSpec, JoinNodeRequest},
 };
 use boss_raft::state::View;
+use boss_server_access::error::{Error, write};
 use tokio::sync::oneshot;
 
 use super::{
@@ -22,13 +23,9 @@ use super::{
     store::{EDITS_MAX, own_caller},
     tokens,
 };
-use crate::{
-    error::Error,
-    pki::{
-        approver::{self, node_subject},
-        record,
-    },
-    writes,
+use crate::pki::{
+    approver::{self, node_subject},
+    record,
 };
 
 /// The maximum number of joins in one transaction.
@@ -36,7 +33,7 @@ const BATCH_MAX: usize = TXN_OPERATIONS_MAX / 4;
 
 /// The joins that have not been written yet.
 #[derive(Default)]
-pub(super) struct PendingJoins {
+pub(crate) struct PendingJoins {
     waiting: Mutex<Vec<Join>>,
     /// Held by the request that is writing a batch.
     writer: tokio::sync::Mutex<()>,
@@ -146,7 +143,7 @@ impl Members {
                 return Ok(());
             }
         }
-        Err(writes::Error::KeepsChanging.into())
+        Err(write::Error::KeepsChanging.into())
     }
 
     /// Returns the node's name, and the write of its certificate request unless that is already

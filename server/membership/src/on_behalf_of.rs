@@ -12,8 +12,8 @@ use boss_raft::state::{
     View,
     rbac::{Attributes, SERVERS_GROUP},
 };
-
-use crate::{admission::authorize, auth::Identity, error::Error};
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_admission::authorize;
 
 /// A caller and the conditions under which the servers may write on its behalf.
 #[derive(Debug, Clone, Copy)]
@@ -65,9 +65,10 @@ mod tests {
         v1::{Namespace, Object, ObjectMeta, Revocation, RevocationSpec},
     };
     use boss_raft::state::{Outcome, Position, Rejection, apply, credentials::Target};
+    use boss_server_access::error::Refusal;
+    use boss_server_fixtures::registry_of;
 
     use super::*;
-    use crate::{admission::Refusal, controllers::testing::registry_of};
 
     const OPERATOR: &str = "apiVersion: boss.dev/v1\nkind: ClusterRole\nmetadata: {name: operator}\n\
                             rules: [{verbs: [update], resources: [controlplanes]}]\n---\n\

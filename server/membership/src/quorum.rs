@@ -14,9 +14,9 @@ pub struct QuorumLost {
     /// The voters after the change.
     pub voters: BTreeSet<ServerId>,
     /// The voters that respond and are caught up.
-    pub caught_up: BTreeSet<ServerId>,
+    pub(crate) caught_up: BTreeSet<ServerId>,
     /// The size of a majority.
-    pub majority: usize,
+    pub(crate) majority: usize,
 }
 
 fn format_ids(ids: &BTreeSet<ServerId>) -> String {
@@ -27,7 +27,7 @@ fn format_ids(ids: &BTreeSet<ServerId>) -> String {
 }
 
 /// Checks that a majority of `voters` is in `caught_up`.
-pub(crate) fn check_quorum(
+pub fn check_quorum(
     voters: &BTreeSet<ServerId>,
     caught_up: &BTreeSet<ServerId>,
 ) -> Result<(), QuorumLost> {
@@ -41,7 +41,7 @@ pub(crate) fn check_quorum(
 }
 
 /// Returns the voters after the change.
-pub(crate) fn voters_after(voters: &[ServerId], change: &MembershipChange) -> BTreeSet<ServerId> {
+pub fn voters_after(voters: &[ServerId], change: &MembershipChange) -> BTreeSet<ServerId> {
     let remaining = voters.iter().copied().filter(|id| id.0 != change.remove_id);
     remaining.chain(change.add.iter().map(|member| ServerId(member.id))).collect()
 }

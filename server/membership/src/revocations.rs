@@ -15,10 +15,10 @@ use boss_raft::state::{
     View,
     credentials::{Target, lineage},
 };
-use pbjson_types::Timestamp;
+use boss_server_access::error::{Error, write};
+use boss_server_objects::timestamp_at;
 
 use super::{Members, node_certificates::upsert, on_behalf_of::Delegation, store::EDITS_MAX};
-use crate::{error::Error, writes};
 
 impl Members {
     /// Extends an existing revocation in time, or to more of a subject's credentials. The
@@ -62,7 +62,7 @@ impl Members {
                 return Ok(RevokeResponse { revocation, revision: revision.0 });
             }
         }
-        Err(writes::Error::KeepsChanging.into())
+        Err(write::Error::KeepsChanging.into())
     }
 }
 
@@ -132,7 +132,7 @@ impl Revoker<'_> {
         let latest_expiry_s = self.now_s.saturating_add(BOOTSTRAP_TOKEN_LIFETIME_MAX.as_secs());
         let mut spec = RevocationSpec {
             // No credential lives longer than this.
-            expires_at: requested.expires_at.or_else(|| Some(timestamp(latest_expiry_s))),
+            expires_at: requested.expires_at.or_else(|| Some(timestamp_at(latest_expiry_s))),
             reason: self.reason.to_owned(),
             revoked_by: self.revoked_by.to_owned(),
             ..requested
@@ -158,16 +158,12 @@ fn new_revocation(key: &Key) -> Revocation {
     Revocation { metadata: Some(metadata), ..Revocation::default() }
 }
 
-fn timestamp(seconds: u64) -> Timestamp {
-    Timestamp { seconds: i64::try_from(seconds).unwrap_or(i64::MAX), nanos: 0 }
-}
-
 #[cfg(test)]
 mod tests {
     use boss_proto::raft::v1::{Update, operation::Action};
+    use boss_server_fixtures::registry_with;
 
     use super::*;
-    use crate::controllers::testing::registry_with;
 
     const NOW: u64 = 1_000;
 
@@ -209,7 +205,7 @@ mod tests {
             ((NOW + 1, None), (NOW + 1, None)),
         ] {
             let generation = before.0;
-            let expires_at = before.1.map(timestamp);
+            let expires_at = before.1.map(timestamp_at);
             let spec = RevocationSpec {
                 subject: "node:n1".into(),
                 generation,
@@ -226,7 +222,7 @@ mod tests {
     fn a_revocation_can_be_extended_but_never_narrowed() {
         let token = |expiry| RevocationSpec {
             token_id: "t".into(),
-            expires_at: Some(timestamp(expiry)),
+            expires_at: Some(timestamp_at(expiry)),
             ..Default::default()
         };
         let view = view_with(token(2_000));

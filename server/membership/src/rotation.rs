@@ -21,6 +21,10 @@ use boss_raft::{
         credentials::{PresentedCredential, Target, lineage},
     },
 };
+use boss_server_access::{
+    auth::{Identity, Role},
+    error::Error,
+};
 use futures_util::future::join_all;
 use pbjson_types::Timestamp;
 
@@ -29,13 +33,9 @@ use super::{
     node_certificates::{node_record, node_records},
     on_behalf_of::Delegation,
 };
-use crate::{
-    auth::{Identity, Role},
-    error::Error,
-    pki::{
-        record,
-        trust::{self, HoldersByCa},
-    },
+use crate::pki::{
+    record,
+    trust::{self, HoldersByCa},
 };
 
 /// A server that does not report its certificate within this time counts as unreachable.
@@ -100,7 +100,7 @@ impl Members {
     }
 
     /// Returns the trusted CAs, and whether the caller's certificate is on record.
-    pub(crate) fn trust_response(&self, identity: &Identity) -> TrustResponse {
+    pub fn trust_response(&self, identity: &Identity) -> TrustResponse {
         let view = self.0.raft.view();
         let is_recorded = match &identity.role {
             Role::Node(node) => {
@@ -197,7 +197,7 @@ impl Members {
     }
 
     /// Returns the status of every server and node certificate, and of the CAs.
-    pub(crate) async fn certificates_status(
+    pub async fn certificates_status(
         &self,
         view: &View,
     ) -> Result<CertificatesStatusResponse, Error> {
@@ -400,9 +400,9 @@ fn timestamp_at(seconds: i64) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use boss_proto::v1::{ObjectMeta, Revocation, RevocationSpec};
+    use boss_server_fixtures::registry_with;
 
     use super::*;
-    use crate::controllers::testing::registry_with;
 
     #[test]
     fn a_node_certificate_is_reported_as_revoked_by_either_kind_of_revocation() {

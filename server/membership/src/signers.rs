@@ -11,17 +11,18 @@ use boss_proto::{
         SignUserResponse, sign_user_response::Result as SignedUser,
     },
 };
+use boss_server_access::error::{Error, status, write};
+use boss_server_registry::writes::PeerClient;
 use bytes::Bytes;
 use tonic::Status;
 
 use super::{Members, node_certificates::read_request};
 use crate::{
-    error::{Error, status},
+    Lifetimes, Signer,
     pki::{
         approver,
-        signing::{Lifetimes, Signer, joined_member, server_subject},
+        signing::{joined_member, server_subject},
     },
-    writes::{self, PeerClient},
 };
 
 /// A server that does not sign within this time is skipped.
@@ -67,7 +68,7 @@ impl Members {
 
     /// Returns the id of the CA whose key this server holds, if any.
     #[must_use]
-    pub fn signing_ca_id(&self) -> Option<String> {
+    pub(crate) fn signing_ca_id(&self) -> Option<String> {
         self.0.signer.as_ref()?.authority_id().ok()
     }
 
@@ -113,7 +114,7 @@ impl Members {
             {
                 Ok(Ok(SignerResponse::Signed(certificate_pem))) => return Ok(certificate_pem),
                 Ok(Ok(SignerResponse::Refused(refusal))) => {
-                    return Err(writes::Error::Forwarded(Box::new(refusal)).into());
+                    return Err(write::Error::Forwarded(Box::new(refusal)).into());
                 }
                 Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {}
                 Ok(Err(status)) => {
@@ -137,10 +138,7 @@ impl Members {
 
     /// Signs the certificate that the replicated state records for the token's bearer, and no
     /// other.
-    pub(crate) async fn sign_joined(
-        &self,
-        sign_request: &SignServerRequest,
-    ) -> Result<String, Error> {
+    pub async fn sign_joined(&self, sign_request: &SignServerRequest) -> Result<String, Error> {
         let signer = self.signer()?;
         self.0.raft.linearizable_read().await?;
         let spec = self.spec();
@@ -166,7 +164,7 @@ impl Members {
     /// Renews the certificate of a current member, with the names in its membership record. The
     /// presented certificate's key may have been stolen, so the new certificate joins its lineage
     /// and is revoked together with it.
-    pub(crate) async fn sign_renewal(
+    pub async fn sign_renewal(
         &self,
         id: ServerId,
         presented: &PeerCertificate,
@@ -244,7 +242,7 @@ async fn request_signature(
 
 /// Converts a signing result to the response for the requesting server. Only a policy decision is a
 /// final response; after any other error that server tries another signer.
-pub(crate) fn sign_user_response(signed: Result<String, Error>) -> Result<SignUserResponse, Error> {
+pub fn sign_user_response(signed: Result<String, Error>) -> Result<SignUserResponse, Error> {
     let result = match signed {
         Ok(certificate_pem) => SignedUser::CertificatePem(certificate_pem),
         Err(error @ (Error::Unauthenticated(_) | Error::Forbidden(_) | Error::Invalid { .. })) => {

@@ -8,12 +8,13 @@ use boss_proto::{
     v1::{ControlPlane, ControlPlaneSpec, ObjectMeta, Preconditions},
 };
 use boss_raft::state::{Outcome, Rejection, View, rbac::SERVERS_GROUP};
+use boss_server_access::error::{Error, write};
+use boss_server_registry::writes;
 
 use super::{
     Members,
     on_behalf_of::{Delegation, delegated_caller},
 };
-use crate::{error::Error, writes};
 
 /// The maximum number of attempts of a conflicting update. Each conflict means that another writer
 /// made progress.
@@ -47,7 +48,7 @@ impl Members {
         if leadership.is_self && leadership.ready {
             Ok(leadership.term)
         } else {
-            Err(writes::Error::NotLeader.into())
+            Err(write::Error::NotLeader.into())
         }
     }
 
@@ -122,7 +123,7 @@ impl Members {
                 return Ok(result);
             }
         }
-        Err(writes::Error::KeepsChanging.into())
+        Err(write::Error::KeepsChanging.into())
     }
 
     /// Proposes the operations atomically on a caller's behalf. Returns `false` if a dependency,
@@ -152,15 +153,15 @@ impl Members {
         let operation =
             Operation { caller, leader_term, action, preconditions, ..Operation::default() };
         let key = writes::key_of(&operation);
-        let outcomes = self.0.raft.propose(vec![operation]).await.map_err(writes::Error::from)?;
+        let outcomes = self.0.raft.propose(vec![operation]).await.map_err(write::Error::from)?;
         match outcomes.into_iter().next() {
             Some(Outcome::Rejected(rejection)) if is_conflict(&rejection) => Ok(false),
             Some(Outcome::Rejected(rejection)) => {
-                Err(writes::Error::Rejected { key, rejection: Box::new(rejection) }.into())
+                Err(write::Error::Rejected { key, rejection: Box::new(rejection) }.into())
             }
             Some(Outcome::Txn { succeeded, .. }) => Ok(succeeded),
             Some(_) => Ok(true),
-            None => Err(writes::Error::Unknown { retryable: true }.into()),
+            None => Err(write::Error::Unknown { retryable: true }.into()),
         }
     }
 }

@@ -21,23 +21,20 @@ use boss_proto::{
 use boss_raft::state::{
     Record, View,
     credentials::PresentedCredential,
-    rbac::{Attributes, service_account_username},
+    rbac::{Attributes, service_account_groups, service_account_username},
 };
-use pbjson_types::Timestamp;
-use serde::Serialize;
-
-use super::{Error, seconds};
-use crate::{
-    admission::authorize,
-    api::impersonation,
+use boss_server_access::{
     auth::{
-        self, Identity, Scope, check_user_names, node_authorizer,
+        self, BossClaims, BoundObject, ISSUER, Identity, Scope, check_user_names, node_authorizer,
         oidc::OidcUser,
-        service_account_groups,
-        token::{BossClaims, BoundObject, ISSUER},
     },
+    error::Error,
     sealing::Sealer,
 };
+use boss_server_admission::{authorize, impersonation};
+use boss_server_objects::timestamp_at;
+use pbjson_types::Timestamp;
+use serde::Serialize;
 
 /// The number of bytes of an ID token's digest that form the id of a login token, enough to avoid
 /// collisions.
@@ -49,7 +46,7 @@ const LOGIN_ID_PREFIX: &str = "login-";
 const TRUNCATED_LEN_MIN: usize = 8;
 
 /// The subject of a token.
-pub(super) struct Subject {
+pub struct Subject {
     sub: String,
     name: String,
     groups: Vec<String>,
@@ -69,12 +66,17 @@ struct Login {
 /// The audience of a token: the servers, or an external service that expects its own name and a
 /// specific issuer.
 #[derive(Debug, Default)]
-pub(super) enum Audience {
+pub enum Audience {
     /// The cluster's own servers.
     #[default]
     Servers,
     /// An external service.
-    External { audience: String, issuer: String },
+    External {
+        /// The `aud` claim.
+        audience: String,
+        /// The `iss` claim.
+        issuer: String,
+    },
 }
 
 #[derive(Serialize)]
@@ -90,11 +92,7 @@ struct Claims {
 
 /// Builds the subject for a user. The caller must be allowed to impersonate the user and each of
 /// the groups.
-pub(super) fn user_subject(
-    view: &View,
-    caller: &Identity,
-    user: TokenUser,
-) -> Result<Subject, Error> {
+pub fn user_subject(view: &View, caller: &Identity, user: TokenUser) -> Result<Subject, Error> {
     let TokenUser { name, groups } = user;
     check_user_names(&name, &groups)
         .map_err(|problem| Error::invalid("user", problem, "use another name"))?;
@@ -108,7 +106,7 @@ pub(super) fn user_subject(
 /// Builds the subject for a user of the identity provider. All tokens issued for one ID token have
 /// the same id, so revoking one also affects every other holder of the ID token. `expires_at` is
 /// the time by which all of them have expired.
-pub(super) fn oidc_subject(
+pub fn oidc_subject(
     view: &View,
     user: OidcUser,
     id_token: &str,
@@ -141,7 +139,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Builds the subject for a service account, bound to it and optionally to a pod in its namespace.
-pub(super) fn service_account(
+pub fn service_account(
     view: &View,
     caller: &Identity,
     account: TokenServiceAccount,
@@ -177,7 +175,7 @@ fn account_subject(view: &View, account: BoundObject, bindings: BossClaims) -> S
 
 /// Builds the subject for the caller, confined to a sandbox. It keeps the service account and pod
 /// bindings of the caller's own token.
-pub(super) fn sandbox_subject(view: &View, caller: &Identity, scope: Scope) -> Subject {
+pub fn sandbox_subject(view: &View, caller: &Identity, scope: Scope) -> Subject {
     let bound = |kind: Kind| {
         let binding =
             caller.bound_to.iter().find(|binding| binding.kind == kind.to_string())?.clone();
@@ -222,7 +220,7 @@ fn get_existing<'a>(view: &'a View, key: &Key) -> Result<&'a Arc<Record>, Error>
 
 /// Signs tokens with the active key. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Issuer(Arc<IssuerInner>);
+pub struct Issuer(Arc<IssuerInner>);
 
 struct IssuerInner {
     cluster_id: ClusterId,
@@ -232,12 +230,13 @@ struct IssuerInner {
 }
 
 impl Issuer {
-    pub(crate) fn new(cluster_id: ClusterId, sealer: Sealer) -> Self {
+    /// Creates an issuer that opens the signing keys with `sealer`.
+    pub fn new(cluster_id: ClusterId, sealer: Sealer) -> Self {
         Self(Arc::new(IssuerInner { cluster_id, sealer, cached_key: Mutex::default() }))
     }
 
     /// Signs a service account's token that is valid only while the Secret exists.
-    pub(crate) fn sign_for_secret(
+    pub fn sign_for_secret(
         &self,
         view: &View,
         account: &Record,
@@ -254,7 +253,8 @@ impl Issuer {
         Ok(self.sign(view, subject, TOKEN_LIFETIME_MAX, now, Audience::Servers)?.token)
     }
 
-    pub(super) fn sign(
+    /// Signs a token that is valid from `now`, in seconds since the epoch.
+    pub fn sign(
         &self,
         view: &View,
         subject: Subject,
@@ -283,7 +283,7 @@ impl Issuer {
             );
             return Err(Error::invalid("groups", problem, "use fewer groups"));
         }
-        Ok(CreateTokenResponse { token, token_id: jti, expires_at: Some(seconds(exp)) })
+        Ok(CreateTokenResponse { token, token_id: jti, expires_at: Some(timestamp_at(exp)) })
     }
 
     fn key(&self, view: &View, now: u64) -> Result<Arc<jwt::SigningKey>, Error> {
@@ -332,7 +332,7 @@ fn active_key(view: &View, now: u64) -> Option<(&Arc<Record>, &SigningKey)> {
 }
 
 /// Returns whether the id looks like a truncated id of a token issued here.
-pub(super) fn is_truncated_id(id: &str) -> bool {
+pub fn is_truncated_id(id: &str) -> bool {
     let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
     if let Some(digits) = id.strip_prefix(LOGIN_ID_PREFIX) {
         return digits.len() < 2 * TOKEN_ID_BYTES && is_hex(digits);

@@ -4,15 +4,17 @@ use boss_base::constant_time;
 use boss_proto::{
     ids::NodeName,
     labels,
+    lifetime::timestamp,
     limits::{JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX},
     v1::{
         ControlPlaneSpec, JoinNodeRequest, JoinRequest, JoinToken, Member, MembershipChange,
         NodeScope,
     },
 };
+use boss_server_access::error::Error;
 
-use super::control_plane::{ChangeContext, RequestedChange, begin, timestamp};
-use crate::{error::Error, pki::approver};
+use super::control_plane::{ChangeContext, RequestedChange, begin};
+use crate::pki::approver;
 
 /// Adds a token. At the limit, the oldest unusable token is dropped to make room.
 pub(crate) fn add(spec: &mut ControlPlaneSpec, token: JoinToken, now_ms: u64) -> Result<(), Error> {
@@ -420,7 +422,7 @@ mod tests {
             add(&mut spec, new_token("more".to_owned(), vec![1], "admin", 1_000, 60_000), 1_000)
                 .unwrap_err();
         assert!(full.to_string().contains("revoke some"), "{full}");
-        let info = crate::error::status::to_refusal(&full).info.unwrap();
+        let info = boss_server_access::error::status::to_refusal(&full).info.unwrap();
         assert!(!info.retryable, "waiting does not help: {info:?}");
     }
 }

@@ -12,22 +12,22 @@ use boss_proto::{
     peer::v1::{CertificateChain, SignUserRequest, credential::Proof},
     v1::RenewUserCertificateRequest,
 };
+use boss_server_access::{
+    auth::{self, Identity},
+    error::Error,
+};
 
 use super::{
     Members,
     node_certificates::{read_certificate, read_request},
     signers::SigningRequest,
 };
-use crate::{
-    auth::{self, Identity},
-    error::Error,
-    pki::approver,
-};
+use crate::pki::approver;
 
 impl Members {
     /// Renews the caller's certificate on any server that can sign. Returns it in PEM, and parsed
     /// for the audit log.
-    pub(crate) async fn renew_user(
+    pub async fn renew_user(
         &self,
         identity: &Identity,
         request: &RenewUserCertificateRequest,
@@ -45,7 +45,7 @@ impl Members {
 
     /// Signs a renewal if the presented certificate is still valid according to a linearizable
     /// read.
-    pub(crate) async fn sign_user(&self, sign_request: &SignUserRequest) -> Result<String, Error> {
+    pub async fn sign_user(&self, sign_request: &SignUserRequest) -> Result<String, Error> {
         let signer = self.signer()?;
         let Some(Proof::Certificate(chain)) =
             sign_request.credential.as_ref().and_then(|credential| credential.proof.as_ref())

@@ -2,49 +2,26 @@
 
 use boss_policy::profile::has_node_access;
 use boss_proto::{
-    builds,
+    builds::{self, Phase},
     key::Key,
     kind::Kind,
     object::Resource,
-    v1::{
-        Build, BuildCacheEntry, BuildCacheEntrySpec, ImageTag, PodSnapshot, PodSpec, Secret,
-        ServiceAccount,
-    },
+    v1::{self, Build, BuildCacheEntry, BuildCacheEntrySpec, ImageTag, PodSnapshot, PodSpec},
 };
 use boss_raft::state::{Record, View};
-use bytes::Bytes;
-
-use crate::sealing::Sealer;
 
 /// The name of the build controller.
-pub(crate) const CONTROLLER: &str = "builds";
+pub const CONTROLLER: &str = "builds";
 /// Follows a build's name in the name of the temporary Secret with its build secrets.
-pub(crate) const SECRETS_SUFFIX: &str = ".build-secrets";
+pub const SECRETS_SUFFIX: &str = ".build-secrets";
 /// Follows a build's name in the name of the temporary Secret with its registry credentials.
-pub(crate) const CREDENTIALS_SUFFIX: &str = ".build-credentials";
+pub const CREDENTIALS_SUFFIX: &str = ".build-credentials";
 /// The key of an image pull secret.
-pub(crate) const DOCKER_CONFIG_KEY: &str = ".dockerconfigjson";
-
-/// Returns the contents of the image pull secrets of a pod and of its service account.
-pub(crate) fn docker_configs(
-    view: &View,
-    sealer: &Sealer,
-    namespace: &str,
-    pod: &PodSpec,
-) -> Vec<Bytes> {
-    let account = view.get(&Key::new(Kind::ServiceAccount, namespace, &*pod.service_account_name));
-    let account = account.and_then(|record| ServiceAccount::from_object(&record.object));
-    let inherited = account.into_iter().flat_map(|account| &account.image_pull_secrets);
-    let configs = pod.image_pull_secrets.iter().chain(inherited).filter_map(|reference| {
-        let record = view.get(&Key::new(Kind::Secret, namespace, &*reference.name))?;
-        sealer.open(Secret::from_object(&record.object)?).ok()?.data.remove(DOCKER_CONFIG_KEY)
-    });
-    configs.collect()
-}
+pub const DOCKER_CONFIG_KEY: &str = ".dockerconfigjson";
 
 /// Returns the ImageTag that an image name has in a namespace. The tag of a pulled image does not
 /// count, or one `docker pull` would pin that name for all pods.
-pub(crate) fn find_tag<'v>(view: &'v View, namespace: &str, image: &str) -> Option<&'v Record> {
+pub fn find_tag<'v>(view: &'v View, namespace: &str, image: &str) -> Option<&'v Record> {
     // Most namespaces have no tags, and their pods need not pay for the hash.
     view.list(Kind::ImageTag, Some(namespace)).next()?;
     let tag = view.get(&Key::new(Kind::ImageTag, namespace, builds::tag_name(image)?))?;
@@ -52,23 +29,23 @@ pub(crate) fn find_tag<'v>(view: &'v View, namespace: &str, image: &str) -> Opti
 }
 
 /// Returns the name of the snapshot that an ImageTag refers to.
-pub(crate) fn tagged_snapshot(tag: &Record) -> Option<&str> {
+pub fn tagged_snapshot(tag: &Record) -> Option<&str> {
     Some(ImageTag::from_object(&tag.object)?.spec.as_ref()?.snapshot_name.as_str())
 }
 
 /// Whether tags apply to a pod. With access to its node, it would pass that access on to everyone
 /// who can write a tag.
-pub(crate) fn uses_tags(pod: &PodSpec) -> bool {
+pub fn uses_tags(pod: &PodSpec) -> bool {
     !has_node_access(pod)
 }
 
 /// Whether a snapshot is the result of a build. Admission lets no user omit the source pod.
-pub(crate) fn is_built(snapshot: &PodSnapshot) -> bool {
+pub fn is_built(snapshot: &PodSnapshot) -> bool {
     snapshot.spec.as_ref().is_some_and(|spec| spec.pod_name.is_empty())
 }
 
 /// Whether the key names a built or tagged snapshot, which any pod of its namespace may use.
-pub(crate) fn is_image(view: &View, key: &Key) -> bool {
+pub fn is_image(view: &View, key: &Key) -> bool {
     let snapshot = view.get(key).and_then(|record| PodSnapshot::from_object(&record.object));
     snapshot.is_some_and(|snapshot| {
         let mut tags = view.list(Kind::ImageTag, Some(&key.namespace));
@@ -86,26 +63,37 @@ pub(crate) fn retained_snapshot(record: &Record) -> Option<&str> {
 }
 
 /// Returns the spec of a BuildCacheEntry.
-pub(crate) fn entry_spec(entry: &Record) -> Option<&BuildCacheEntrySpec> {
+pub fn entry_spec(entry: &Record) -> Option<&BuildCacheEntrySpec> {
     BuildCacheEntry::from_object(&entry.object)?.spec.as_ref()
 }
 
 /// Whether a cache entry's step has neither succeeded nor failed.
-pub(crate) fn is_pending(entry: &BuildCacheEntrySpec) -> bool {
+pub fn is_pending(entry: &BuildCacheEntrySpec) -> bool {
     entry.content.is_none() && entry.failure.is_empty()
 }
 
 /// Returns the key of the pod that runs a cache entry's step.
-pub(crate) fn step_pod_key(entry: &Record) -> Key {
+pub fn step_pod_key(entry: &Record) -> Key {
     Key::new(Kind::Pod, &*entry.key.namespace, format!("build-{}", entry.uid()))
 }
 
 /// Whether a step that is running on the node reads this snapshot image.
-pub(crate) fn is_step_input(view: &View, node: &str, namespace: &str, image: &str) -> bool {
+pub fn is_step_input(view: &View, node: &str, namespace: &str, image: &str) -> bool {
     view.list(Kind::BuildCacheEntry, Some(namespace)).any(|entry| {
         let Some(spec) = entry_spec(entry).filter(|spec| is_pending(spec)) else { return false };
         let pod_node = view.get(&step_pod_key(entry)).and_then(|pod| pod.bound_to());
         spec.inputs.iter().any(|input| input == image)
             && pod_node.map_or(spec.node_name == node, |bound| bound.as_str() == node)
+    })
+}
+
+/// Whether a running build of the namespace may need base images on this node. A build without a
+/// context can run on any node.
+pub fn may_run_build(view: &View, node: &str, namespace: &str) -> bool {
+    let records = view.list(Kind::Build, Some(namespace));
+    records.filter_map(|record| v1::Build::from_object(&record.object)).any(|build| {
+        let context = build.spec.as_ref().and_then(|spec| spec.context.as_ref());
+        Phase::of(build) == Phase::Running
+            && context.is_none_or(|context| context.node_name == node)
     })
 }

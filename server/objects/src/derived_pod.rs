@@ -14,12 +14,12 @@ use boss_proto::{
 };
 
 /// The annotation of a restored pod that names the node of the pod that it replaces.
-pub(crate) const PREVIOUS_NODE: &str = "boss.dev/previous-node";
+pub const PREVIOUS_NODE: &str = "boss.dev/previous-node";
 /// The annotation of a recreated pod with 12 digits that change whenever its sandbox id does. MCP's
 /// name of the sandbox includes them.
-pub(crate) const RESET_ID: &str = "boss.dev/reset-id";
+pub const RESET_ID: &str = "boss.dev/reset-id";
 /// The label with BoxRun's id, which a recreation sets to the same digits.
-pub(crate) const BOX_ID: &str = "boss.dev/box-id";
+pub const BOX_ID: &str = "boss.dev/box-id";
 
 /// The labels and annotations that identify the source, record its history, or publish it.
 const DROPPED_BY_FORKS: &[&str] = &[
@@ -51,7 +51,7 @@ const DROPPED_BY_FORKS: &[&str] = &[
 
 /// The relation of a derived pod to its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Derivation {
+pub enum Derivation {
     /// Replaces the source under its name.
     Successor,
     /// Runs beside the source, and needs a name.
@@ -59,7 +59,7 @@ pub(crate) enum Derivation {
 }
 
 /// Returns the pod to create. It must pass admission like any new pod.
-pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
+pub fn derive(source: &Pod, derivation: Derivation) -> Pod {
     let mut pod = Pod { status: None, ..source.clone() };
     hibernation::take_move_request(&mut pod);
     let metadata = pod.metadata.get_or_insert_default();
@@ -133,7 +133,7 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
 
 /// Explains why the successor of a pod that is being restored must wait, if it must. Restored
 /// processes hold the same locks and sessions as the original ones, so both must never run at once.
-pub(crate) fn restore_blocker<'v>(
+pub fn restore_blocker<'v>(
     pod: &Pod,
     get: impl Fn(&Key) -> Option<&'v v1::Object>,
 ) -> Option<String> {
@@ -154,7 +154,7 @@ pub(crate) fn restore_blocker<'v>(
 }
 
 /// Whether the pod starts from a snapshot that has memory.
-pub(crate) fn restores_memory<'v>(pod: &Pod, get: impl Fn(&Key) -> Option<&'v v1::Object>) -> bool {
+pub fn restores_memory<'v>(pod: &Pod, get: impl Fn(&Key) -> Option<&'v v1::Object>) -> bool {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     pod.spec
         .iter()
@@ -167,7 +167,7 @@ pub(crate) fn restores_memory<'v>(pod: &Pod, get: impl Fn(&Key) -> Option<&'v v1
 }
 
 /// Makes `expiry.afterSeconds`, if it is set, count from the creation of the derived pod.
-pub(crate) fn renew_expiry(spec: &mut v1::PodSpec) {
+pub fn renew_expiry(spec: &mut v1::PodSpec) {
     if let Some(expiry) = spec.expiry.as_mut().filter(|expiry| expiry.after_seconds > 0) {
         expiry.expires_at = None;
     }
@@ -176,7 +176,7 @@ pub(crate) fn renew_expiry(spec: &mut v1::PodSpec) {
 /// Adds a preferred node affinity for the source's node, where the forks can share the local copy
 /// of the files. The term has the lowest weight, so it does not outweigh the pod's other
 /// preferences.
-pub(crate) fn prefer_node(spec: &mut v1::PodSpec, node: &str) {
+pub fn prefer_node(spec: &mut v1::PodSpec, node: &str) {
     const LABEL: &str = "kubernetes.io/hostname";
     let preferred = &mut spec.affinity.get_or_insert_default().preferred;
     // Remove the preference that the source got if it is a fork itself.

@@ -1,6 +1,6 @@
 //! The rules for ImageIndexes: which node may read or write one, and how it changes. Pure.
 
-pub(crate) mod access;
+pub mod access;
 
 use boss_chunks::BlobId;
 use boss_proto::{
@@ -15,16 +15,17 @@ use boss_proto::{
 use boss_raft::state::{Record, View};
 
 /// Returns the key of an image's ImageIndex.
-pub(crate) fn key(image: &IndexedImage) -> Key {
+pub fn key(image: &IndexedImage) -> Key {
     Key::cluster(Kind::ImageIndex, image_indexes::name(image))
 }
 
-pub(crate) fn spec(record: &Record) -> Option<&ImageIndexSpec> {
+/// Returns the spec, if the record is an ImageIndex.
+pub fn spec(record: &Record) -> Option<&ImageIndexSpec> {
     ImageIndex::from_object(&record.object)?.spec.as_ref()
 }
 
 /// Returns an image's index, with the indexer only while its lease lasts. Empty if there is none.
-pub(crate) fn current(view: &View, image: &IndexedImage, now_ms: u64) -> ImageIndexSpec {
+pub fn current(view: &View, image: &IndexedImage, now_ms: u64) -> ImageIndexSpec {
     let stored = view.get(&key(image)).and_then(|record| spec(record));
     let mut spec = stored.cloned().unwrap_or_default();
     if !is_leased(&spec, now_ms) {
@@ -33,17 +34,18 @@ pub(crate) fn current(view: &View, image: &IndexedImage, now_ms: u64) -> ImageIn
     spec
 }
 
-pub(crate) fn is_leased(spec: &ImageIndexSpec, now_ms: u64) -> bool {
+/// Whether the lease of the node that builds the index is still valid.
+pub fn is_leased(spec: &ImageIndexSpec, now_ms: u64) -> bool {
     spec.expires_at.as_ref().is_some_and(|time| lifetime::unix_ms(time) > now_ms)
 }
 
 /// Returns the name of a blob in the bucket. A node that may read one scope cannot name another's.
-pub(crate) fn object_name(spec: &ImageIndexSpec, blob: impl std::fmt::Display) -> String {
+pub fn object_name(spec: &ImageIndexSpec, blob: impl std::fmt::Display) -> String {
     format!("{}.{blob}", spec.scope)
 }
 
 /// Applies a node's request to the result of [`current`].
-pub(crate) fn apply(spec: &mut ImageIndexSpec, update: &ImageIndexUpdate, now_ms: u64) {
+pub fn apply(spec: &mut ImageIndexSpec, update: &ImageIndexUpdate, now_ms: u64) {
     let Some(request) = &update.request else { return };
     let node = &update.node_name;
     let is_indexer = spec.indexer == *node;

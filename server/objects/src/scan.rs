@@ -8,7 +8,7 @@ const SCAN_OBJECTS_MIN: usize = 10_000;
 
 /// Runs work that may visit all objects of a kind. Meanwhile another thread takes over this
 /// worker's tasks, so that requests and heartbeats are not delayed.
-pub(crate) fn scan<T>(view: &View, work: impl FnOnce() -> T) -> T {
+pub fn scan<T>(view: &View, work: impl FnOnce() -> T) -> T {
     hand_off_if(view.len() >= SCAN_OBJECTS_MIN, work)
 }
 
@@ -18,9 +18,9 @@ mod tests {
 
     use boss_base::tasks::{OnExit, Tasks};
     use boss_proto::v1::{Node, ObjectMeta};
+    use boss_server_fixtures::registry_with;
 
     use super::*;
-    use crate::controllers::testing::registry_with;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_while_the_only_worker_scans_a_large_registry() {

@@ -12,7 +12,7 @@ use croner::{
 
 /// A recurring schedule.
 #[derive(Debug, Clone)]
-pub(crate) enum Schedule {
+pub enum Schedule {
     /// A cron expression, evaluated in a time zone.
     Calendar(Box<Cron>, Tz),
     /// A fixed interval in milliseconds.
@@ -23,7 +23,7 @@ pub(crate) enum Schedule {
 
 /// The reason why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadSchedule {
+pub enum BadSchedule {
     /// The expression cannot be parsed.
     #[error("is not a cron expression: {0}")]
     Expression(String),
@@ -38,7 +38,7 @@ pub(crate) enum BadSchedule {
 impl Schedule {
     /// Parses five cron fields, a macro such as `@hourly`, or `@every 1h30m`. An empty zone means
     /// UTC.
-    pub(crate) fn parse(expression: &str, zone: &str) -> Result<Self, BadSchedule> {
+    pub fn parse(expression: &str, zone: &str) -> Result<Self, BadSchedule> {
         let zone = if zone.is_empty() { Ok(Tz::UTC) } else { zone.parse() };
         let zone = zone.map_err(|_| BadSchedule::Zone)?;
         let invalid = |problem: &str| BadSchedule::Expression(problem.to_owned());
@@ -67,7 +67,7 @@ impl Schedule {
 
     /// Returns the first occurrence after `now_ms`, in milliseconds since the epoch. Intervals
     /// count from `since_ms`.
-    pub(crate) fn next_ms(&self, since_ms: u64, now_ms: u64) -> Option<u64> {
+    pub fn next_ms(&self, since_ms: u64, now_ms: u64) -> Option<u64> {
         match self {
             Self::Calendar(cron, zone) => {
                 millis(&cron.find_next_occurrence(&local(now_ms, *zone)?, false).ok()?)
@@ -78,7 +78,7 @@ impl Schedule {
     }
 
     /// Returns the last occurrence after `since_ms`, up to `now_ms`.
-    pub(crate) fn last_ms(&self, since_ms: u64, now_ms: u64) -> Option<u64> {
+    pub fn last_ms(&self, since_ms: u64, now_ms: u64) -> Option<u64> {
         let last = match self {
             Self::Calendar(cron, zone) => {
                 millis(&cron.find_previous_occurrence(&local(now_ms, *zone)?, true).ok()?)?

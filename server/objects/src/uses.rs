@@ -19,9 +19,10 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View};
 
-use crate::controllers::workloads::{
-    job::finished_condition, lifetimes::rollback, moves::has_own_copy,
-    snapshots::lookup::created_ms,
+use crate::{
+    jobs::finished_condition,
+    moves::has_own_copy,
+    snapshots::{lookup::created_ms, rollback},
 };
 
 /// Which of the objects that ever have a name is meant.
@@ -36,10 +37,11 @@ enum Identity {
 
 /// One object's need for a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Use {
-    pub(crate) user: Key,
+pub struct Use {
+    /// The object that needs it.
+    pub user: Key,
     /// Whether the user's data exists nowhere else, so that the snapshot must not be deleted.
-    pub(crate) is_only_copy: bool,
+    pub is_only_copy: bool,
     kind: Kind,
     name: String,
     identity: Identity,
@@ -57,10 +59,11 @@ impl Use {
 }
 
 /// The uses of the snapshots of one namespace, by the snapshot's name.
-pub(crate) struct Uses(HashMap<String, Vec<Use>>);
+pub struct Uses(HashMap<String, Vec<Use>>);
 
 impl Uses {
-    pub(crate) fn in_namespace(view: &View, namespace: &str) -> Self {
+    /// Collects the uses in one namespace.
+    pub fn in_namespace(view: &View, namespace: &str) -> Self {
         let kinds = Kind::ALL.into_iter().filter(|kind| {
             matches!(kind, Kind::Pod | Kind::PersistentVolumeClaim | Kind::ImageTag | Kind::Build)
                 || kind.template_path().next().is_some()
@@ -75,19 +78,19 @@ impl Uses {
     }
 
     /// Returns a use of the snapshot, and prefers one whose only copy it is.
-    pub(crate) fn find(&self, snapshot: &Record) -> Option<&Use> {
+    pub fn find(&self, snapshot: &Record) -> Option<&Use> {
         let uses = self.0.get(&snapshot.key.name)?.iter().filter(|used| used.is_of(snapshot));
         uses.max_by_key(|used| used.is_only_copy)
     }
 }
 
 /// Whether one object needs the snapshot.
-pub(crate) fn is_needed_by(user: &Record, snapshot: &Record) -> bool {
+pub fn is_needed_by(user: &Record, snapshot: &Record) -> bool {
     of(user).iter().any(|used| used.is_of(snapshot))
 }
 
 /// Returns the PodSnapshot with this name that a pod has started from, unless it was deleted.
-pub(crate) fn base_snapshot<'v>(view: &'v View, pod: &Record, name: &str) -> Option<&'v Record> {
+pub fn base_snapshot<'v>(view: &'v View, pod: &Record, name: &str) -> Option<&'v Record> {
     let snapshot: &Record = view.get(&Key::new(Kind::PodSnapshot, &*pod.key.namespace, name))?;
     (!snapshot.is_terminating() && is_needed_by(pod, snapshot)).then_some(snapshot)
 }
@@ -170,7 +173,7 @@ fn has_run(pod: &Pod) -> bool {
 
 /// Lists the images that pods need although no container of theirs holds them: those of pods without
 /// a node, and those under files that have not run since they left their node.
-pub(crate) fn images(view: &View, node: &NodeName) -> Vec<v1::ImageUse> {
+pub fn images(view: &View, node: &NodeName) -> Vec<v1::ImageUse> {
     let mut uses: BTreeMap<(String, bool), v1::ImageUse> = BTreeMap::new();
     let may_wait = |record: &&std::sync::Arc<Record>| {
         record.is_pod_matching(|pod| {
@@ -220,7 +223,7 @@ fn is_same_repository(one: &str, other: &str) -> bool {
 }
 
 /// Returns the images, by digest, that the files of a pod are on top of.
-pub(crate) fn pinned_images(pod: &Pod) -> Vec<String> {
+pub fn pinned_images(pod: &Pod) -> Vec<String> {
     if !has_run(pod) {
         return hibernation::progress(pod).images.clone();
     }

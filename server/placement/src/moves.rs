@@ -22,27 +22,18 @@ use boss_raft::{
     ApplyVersion, WatchError, Watcher,
     state::{EventKind, Outcome, Record, Rejection, View},
 };
+use boss_server_access::error::Refusal;
+use boss_server_controller::{
+    Admission, Controller, ControllerContext, Error, Failures, Leader, NextRun, Timers, Write,
+    events::{NewEvent, Recorder, reference},
+    successors::transfer_dependents,
+};
+use boss_server_objects::scan::scan;
 
-pub(in crate::controllers) use self::copies::FOR_POD;
-pub(crate) use self::copies::has_own_copy;
 pub(super) use self::hibernation::hibernate_victim;
 pub(crate) use self::memory_pressure::MemoryPressure;
-pub(crate) use self::plan::obstacle as move_obstacle;
 use self::plan::{MoveStep, Note};
-use super::{lifetimes::transfer_dependents, timers::Timers};
-use crate::{
-    admission::Refusal,
-    controllers::{
-        ControllerContext,
-        admission::Admission,
-        driver::{Controller, Error, NextRun},
-        events::{NewEvent, Recorder},
-        leader::{Leader, Write},
-        maintenance::node_health::reference,
-    },
-    scan::scan,
-    scheduler::place_on_create::PlaceOnCreate,
-};
+use crate::place_on_create::PlaceOnCreate;
 
 /// The maximum number of pods acted on in a round, so that other writes can interleave.
 const PODS_MAX: usize = 256;
@@ -59,7 +50,7 @@ pub(crate) struct Moves {
     leader: Leader,
     clock: Arc<dyn Clock>,
     events: Recorder,
-    failures: crate::controllers::failures::Failures,
+    failures: Failures,
     admission: Admission,
     scheduler: PlaceOnCreate,
     /// The watches of pods and StorageSnapshots. `None` until both kinds have been scanned.
@@ -81,7 +72,7 @@ enum Followup {
 
 impl Moves {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext, scheduler: PlaceOnCreate) -> Self {
         Self {
             admission: Admission::new(Self::NAME, context.sealer, Arc::clone(&context.clock))
                 .with_webhooks(context.webhooks),
@@ -89,7 +80,7 @@ impl Moves {
             clock: context.clock,
             events: context.events,
             failures: context.failures,
-            scheduler: context.place_on_create,
+            scheduler,
             watchers: None,
             timers: Timers::default(),
             idle_since_ms: HashMap::new(),

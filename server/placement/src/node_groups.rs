@@ -13,21 +13,13 @@ use boss_proto::{
     v1::{CertificateSigningRequest, NodeGroup, Taint},
 };
 use boss_raft::state::{Record, View};
-
-use crate::{
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    pki::record::issued,
-    scheduler::{
-        Cluster,
-        node_groups::{Planner, ScalingPlan, finish_start},
-        place_on_create::PlaceOnCreate,
-    },
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Leader, NextRun, Write, was_written,
 };
+use boss_server_membership::pki::record::issued;
+use boss_server_scheduler::{Cluster, Planner, ScalingPlan, node_groups::finish_start};
+
+use crate::place_on_create::PlaceOnCreate;
 
 /// The soft taint of a surplus node. Without it, new pods would keep the node from becoming empty.
 const SURPLUS_TAINT: &str = "boss.dev/scale-in-candidate";
@@ -49,8 +41,8 @@ pub(crate) struct NodeGroups {
 
 impl NodeGroups {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
-        let ControllerContext { leader, clock, place_on_create: scheduler, .. } = context;
+    pub(crate) fn new(context: ControllerContext, scheduler: PlaceOnCreate) -> Self {
+        let ControllerContext { leader, clock, .. } = context;
         let changes = leader.changes(&[Kind::NodeGroup]);
         Self {
             planner: Planner::new(clock.unix_millis()),

@@ -9,11 +9,11 @@ use boss_proto::{
     raft::v1::{Operation, operation::Action},
     v1::object::Body,
 };
-use boss_raft::state::{Outcome, Record, View};
+use boss_raft::state::{Record, View};
+use boss_server_registry::writes::{Placer, Scheduler, WhenBusy};
+use boss_server_scheduler::{Placement, state::SchedulerState};
 use boss_trace::{Span, TraceContext};
 use tokio::sync::Notify;
-
-use super::{Placement, state::SchedulerState};
 
 /// The handle shared by the current term's scheduling loop and this server's writes. Cheap to
 /// clone.
@@ -43,7 +43,7 @@ type Bind = Box<dyn Fn(&Record, &Placement) -> Operation + Send>;
 impl PlaceOnCreate {
     /// Installs the scheduling loop's state. `bind` must build an operation that is valid only in
     /// the loop's term.
-    pub fn open(
+    pub(crate) fn open(
         &self,
         state: SchedulerState,
         bind: impl Fn(&Record, &Placement) -> Operation + Send + 'static,
@@ -53,13 +53,13 @@ impl PlaceOnCreate {
     }
 
     /// Removes the state, because the loop has stopped or must rebuild it.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         *lock(&self.0.active) = None;
     }
 
     /// Runs `work` on the scheduler state after re-reading the unconfirmed pods. Returns `None` if
     /// there is no state.
-    pub fn with_state<T>(
+    pub(crate) fn with_state<T>(
         &self,
         view: &View,
         work: impl FnOnce(&mut SchedulerState) -> T,
@@ -73,46 +73,34 @@ impl PlaceOnCreate {
     }
 
     /// Resolves when a placement has been left unconfirmed since the last call.
-    pub async fn unconfirmed_added(&self) {
+    pub(crate) async fn unconfirmed_added(&self) {
         self.0.unconfirmed_added.notified().await;
     }
 
-    /// Places the pod that an operation creates, if it creates one and the pod fits now.
+    /// Returns the handle through which writes place their pods.
     #[must_use]
-    pub fn place(&self, view: &View, operation: &Operation) -> Option<AssumedPlacement> {
-        let pod = new_pod(view, operation)?;
-        // Do not wait if the loop is busy planning: it will see this pod's event and schedule it.
-        let mut active = self.0.active.try_lock().ok()?;
-        self.place_in(active.as_mut()?, &pod)
+    pub fn placer(&self) -> Placer {
+        Placer(self.0.clone())
     }
+}
 
-    /// Like `place`, for one of many pods that are created together. Waits for the lock: the first
-    /// pod wakes the scheduling loop, so `try_lock` would fail for the remaining pods.
-    #[must_use]
-    pub fn place_one_of_many(
-        &self,
-        view: &View,
-        operation: &Operation,
-    ) -> Option<AssumedPlacement> {
-        let pod = new_pod(view, operation)?;
-        self.place_in(lock(&self.0.active).as_mut()?, &pod)
-    }
-
-    fn place_in(
-        &self,
-        active: &mut ActiveScheduler,
-        pod: &Arc<Record>,
-    ) -> Option<AssumedPlacement> {
-        let mut span = schedule_span(TraceContext::current(), pod);
-        let placement = active.cpu.measure(|| active.state.place_new(pod))?;
+impl Scheduler for SharedState {
+    fn assume(&self, view: &View, create: &Operation, busy: WhenBusy) -> Option<(Key, Operation)> {
+        let pod = new_pod(view, create)?;
+        let mut active = match busy {
+            WhenBusy::Skip => self.active.try_lock().ok()?,
+            WhenBusy::Wait => lock(&self.active),
+        };
+        let active = active.as_mut()?;
+        let mut span = schedule_span(TraceContext::current(), &pod);
+        let placement = active.cpu.measure(|| active.state.place_new(&pod))?;
         span.set("k8s.node.name", &placement.node);
-        let binding = Box::new((active.bind)(pod, &placement));
-        Some(AssumedPlacement {
-            place_on_create: self.clone(),
-            key: pod.key.clone(),
-            binding,
-            is_confirmed: false,
-        })
+        Some((pod.key.clone(), (active.bind)(&pod, &placement)))
+    }
+
+    fn release(&self, pod: Key) {
+        lock(&self.unconfirmed).push(pod);
+        self.unconfirmed_added.notify_one();
     }
 }
 
@@ -137,36 +125,4 @@ fn new_pod(view: &View, operation: &Operation) -> Option<Arc<Record>> {
 
 fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// A pod whose placement is assumed while its creation is in flight. If this is dropped before the
-/// binding is confirmed, the loop re-reads the pod from the registry.
-pub struct AssumedPlacement {
-    place_on_create: PlaceOnCreate,
-    key: Key,
-    /// Boxed, because the future of every pending write reserves space for this type.
-    binding: Box<Operation>,
-    is_confirmed: bool,
-}
-
-impl AssumedPlacement {
-    /// Returns the bind operation, which must directly follow the create.
-    #[must_use]
-    pub fn binding(&self) -> Operation {
-        Operation::clone(&self.binding)
-    }
-
-    /// Records the outcome of the binding.
-    pub fn record_outcome(mut self, outcome: Option<&Outcome>) {
-        self.is_confirmed = matches!(outcome, Some(Outcome::Written { .. }));
-    }
-}
-
-impl Drop for AssumedPlacement {
-    fn drop(&mut self) {
-        if !self.is_confirmed {
-            lock(&self.place_on_create.0.unconfirmed).push(self.key.clone());
-            self.place_on_create.0.unconfirmed_added.notify_one();
-        }
-    }
 }

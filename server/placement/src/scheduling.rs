@@ -1,5 +1,5 @@
 //! The scheduler's control loop: updates the scheduler state from events, commits each plan as one
-//! log entry, and records events. The placement decisions are in `scheduler`.
+//! log entry, and records events. The placement decisions are in the scheduler's crate.
 
 mod lookups;
 mod requests;
@@ -10,6 +10,7 @@ use boss_base::{
     bugs::{self, Bug},
     clock::Clock,
     failpoints,
+    metric_definitions::server as metric,
 };
 use boss_proto::{
     intent::{PodPhase, Reason},
@@ -22,29 +23,26 @@ use boss_raft::{
     ApplyVersion, WatchError, Watcher,
     state::{Event, EventKind, Outcome, Record, Rejection, annotations},
 };
+use boss_server_controller::{
+    Controller, ControllerContext, Error, Leader, NextRun, Write,
+    backpressure::{Backpressure, POLL_INTERVAL},
+    conditions::{self, DesiredCondition},
+    disruption,
+    events::{EventType, NewEvent, Recorder, reference},
+};
+use boss_server_objects::{nodes::is_ready, scan::scan};
+use boss_server_scheduler::{
+    Cause, Placement, Preemption,
+    cluster::priority_of,
+    state::{Decision, Plan, PlanContext, SchedulerState},
+};
+use boss_server_sessions::Sessions;
 use boss_trace::{Span, TraceContext};
 
 use self::{lookups::Lookups, requests::Requests};
-use super::disruption;
 use crate::{
-    controllers::{
-        ControllerContext,
-        backpressure::{Backpressure, POLL_INTERVAL},
-        conditions::{self, DesiredCondition},
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Leader, Write},
-        maintenance::node_health::reference,
-    },
-    metric_definitions as metric,
-    scan::scan,
-    scheduler::{
-        Cause, Placement, Preemption,
-        cluster::priority_of,
-        place_on_create::{PlaceOnCreate, schedule_span},
-        state::{Decision, Plan, PlanContext, SchedulerState, is_ready},
-    },
-    sessions::Sessions,
+    moves,
+    place_on_create::{PlaceOnCreate, schedule_span},
 };
 
 /// The delay before retrying a pod whose binding the registry rejected although it fits. Such a
@@ -90,17 +88,9 @@ impl Scheduling {
     /// Creates the controller for one leadership term. Writes that create pods share its state
     /// through `PlaceOnCreate`.
     #[must_use]
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext, place_on_create: PlaceOnCreate) -> Self {
         let lookups = Lookups::new(Arc::clone(&context.sessions), context.sealer);
-        let ControllerContext {
-            leader,
-            clock,
-            events,
-            place_on_create,
-            backpressure,
-            sessions,
-            ..
-        } = context;
+        let ControllerContext { leader, clock, events, backpressure, sessions, .. } = context;
         Self {
             leader,
             clock,
@@ -140,9 +130,7 @@ impl Scheduling {
         });
         self.backpressure.apply_events(&buffered, nodes, |name| {
             let record = view.get(&Key::cluster(Kind::Node, name.as_str()));
-            record
-                .and_then(|record| record.node())
-                .is_some_and(|node| is_ready(node.status.as_ref()))
+            record.and_then(|record| record.node()).is_some_and(is_ready)
         });
         buffered
             .iter()
@@ -211,7 +199,7 @@ impl Controller for Scheduling {
                     needs_status: needs_status_update,
                     can_hibernate: |view, victim| {
                         view.apply_version() >= ApplyVersion::WITH_QUEUES
-                            && super::moves::hibernate_victim(view, victim).is_some()
+                            && moves::hibernate_victim(view, victim).is_some()
                     },
                 };
                 scan(&view, || state.plan(&context))
@@ -399,7 +387,7 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
     });
     for (victim, cause) in victims {
         let write = match cause {
-            Cause::Priority => super::moves::hibernate_victim(&leader.view(), victim),
+            Cause::Priority => moves::hibernate_victim(&leader.view(), victim),
             Cause::Reclaim => Some(requests::reclaim(victim)),
             // A sandbox that has just been claimed must stay.
             Cause::Warm => Some(Write::kill_unchanged(victim)),

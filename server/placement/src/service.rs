@@ -1,41 +1,57 @@
 //! The services that explain why a pod is on its node or fits none, and that list the queue and
 //! the sandbox classes.
 
+mod explain;
+mod queue;
+
+use std::sync::Arc;
+
+use boss_base::clock::Clock;
 use boss_proto::{
     ids::NodeName,
     key::Key,
     kind::Kind,
+    limits::REQUEST_BYTES_MAX,
     v1::{
         ExplainPlacementRequest, ExplainPlacementResponse, ListQueueRequest, ListQueueResponse,
         ListSandboxClassesRequest, ListSandboxClassesResponse, NodeVerdict, PlacementTerms,
-        PodReference, placement_server::Placement, sandbox_classes_server::SandboxClasses,
+        PodReference,
+        placement_server::{Placement, PlacementServer},
+        sandbox_classes_server::{SandboxClasses, SandboxClassesServer},
     },
 };
-use tonic::{Request, Response, Status};
-
-use crate::{
-    auth::Identity,
-    error::Error,
-    reads::{Explanation, Reads, Verdict},
-    scheduler::cluster::priority_of,
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_registry::reads::Reads;
+use boss_server_scheduler::{
+    cluster::priority_of,
+    explanation::{Explanation, Verdict},
 };
+use tonic::{Request, Response, Status, service::Routes};
+
+use self::queue::QueueCache;
 
 /// The maximum number of nodes in a response. The best fits and the nearest misses come first.
 const NODES_MAX: usize = 1_000;
 
+/// Returns the services `boss.v1.Placement` and `boss.v1.SandboxClasses`.
+#[must_use]
+pub fn routes(reads: Reads, clock: Arc<dyn Clock>) -> Routes {
+    let service = PlacementService { reads, queue: Arc::new(QueueCache::new(clock)) };
+    let placement = PlacementServer::new(service.clone());
+    let classes = SandboxClassesServer::new(service);
+    Routes::default()
+        .add_service(placement.max_decoding_message_size(REQUEST_BYTES_MAX))
+        .add_service(classes.max_decoding_message_size(REQUEST_BYTES_MAX))
+}
+
 /// Serves placement queries.
 #[derive(Clone)]
-pub struct PlacementService {
+struct PlacementService {
     reads: Reads,
+    queue: Arc<QueueCache>,
 }
 
 impl PlacementService {
-    /// Creates the service.
-    #[must_use]
-    pub fn new(reads: Reads) -> Self {
-        Self { reads }
-    }
-
     async fn do_explain(
         &self,
         identity: &Identity,
@@ -44,7 +60,7 @@ impl PlacementService {
         let ExplainPlacementRequest { namespace, name } = request;
         // The key is not validated here, because authorization comes first.
         let key = Key::new(Kind::Pod, namespace, name);
-        let (record, explanation) = self.reads.explain_placement(identity, key).await?;
+        let (record, explanation) = self.explain_placement(identity, key).await?;
         Ok(ExplainPlacementResponse { pod: record.pod().cloned(), ..to_response(explanation) })
     }
 }
@@ -105,7 +121,7 @@ impl Placement for PlacementService {
         request: Request<ListQueueRequest>,
     ) -> Result<Response<ListQueueResponse>, Status> {
         let identity = Identity::from_request(&request)?;
-        Ok(Response::new(self.reads.list_queue(&identity, request.get_ref()).await?))
+        Ok(Response::new(self.waiting_pods(&identity, request.get_ref()).await?))
     }
 
     async fn explain(
@@ -124,6 +140,6 @@ impl SandboxClasses for PlacementService {
         request: Request<ListSandboxClassesRequest>,
     ) -> Result<Response<ListSandboxClassesResponse>, Status> {
         let identity = Identity::from_request(&request)?;
-        Ok(Response::new(self.reads.sandbox_classes(&identity).await.map_err(Error::from)?))
+        Ok(Response::new(self.sandbox_classes(&identity).await.map_err(Error::from)?))
     }
 }

@@ -1,12 +1,12 @@
 //! Usage accounting on the servers: how totals are stored in UsageRecords, updated and reported.
 //! Pure: no I/O and no clock. All times are Unix seconds.
 
-pub(crate) mod disks;
-pub(crate) mod report;
+pub mod disks;
+pub mod report;
 mod storage;
 #[cfg(test)]
 mod tests;
-pub(crate) mod update;
+pub mod update;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -59,7 +59,7 @@ impl Table {
 }
 
 /// Returns the cursors by node name.
-pub(crate) fn cursors(view: &View) -> BTreeMap<String, UsageCursor> {
+pub fn cursors(view: &View) -> BTreeMap<String, UsageCursor> {
     let pages = Table::Cursors.pages(view).filter_map(|page| spec(page));
     let cursors = pages.flat_map(|page| &page.cursors);
     cursors.map(|cursor| (cursor.node_name.clone(), cursor.clone())).collect()

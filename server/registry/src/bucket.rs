@@ -2,14 +2,17 @@
 //! keys that encrypt the snapshots of each namespace.
 
 mod backup;
-pub(crate) mod images;
+pub mod data_keys;
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
-use boss_base::tasks::{OnExit, Tasks};
+use boss_base::{
+    metric_definitions::server as metric_definitions,
+    tasks::{OnExit, Tasks},
+};
 use boss_bucket::{Bucket, Settings};
 use boss_proto::{
     ids::{ClusterId, ServerId},
@@ -19,10 +22,11 @@ use boss_proto::{
     v1::{Secret, ServerStatus},
 };
 use boss_raft::state::View;
+use boss_server_access::sealing::Sealer;
+use boss_server_objects::SYSTEM_NAMESPACE;
 use tokio::sync::Notify;
 
-pub(crate) use self::backup::{BackupKind, snapshot_uids};
-use crate::{admission::SYSTEM_NAMESPACE, error::Error, metric_definitions, sealing::Sealer};
+pub use self::backup::{BackupKind, snapshot_uids};
 
 /// The entry of a data key's Secret that holds the key.
 pub(crate) const DATA_KEY: &str = "key";
@@ -80,20 +84,22 @@ impl Storage {
     }
 
     /// Returns the bucket.
-    pub(crate) fn bucket(&self) -> Result<&Bucket, boss_bucket::Error> {
+    pub fn bucket(&self) -> Result<&Bucket, boss_bucket::Error> {
         self.0.bucket.as_ref().map(|(bucket, _)| bucket).ok_or(boss_bucket::Error::NotConfigured)
     }
 
-    pub(crate) fn settings(&self) -> Option<&Settings> {
+    /// Returns the bucket's settings, if the cluster has one.
+    pub fn settings(&self) -> Option<&Settings> {
         self.0.bucket.as_ref().map(|(_, settings)| settings)
     }
 
-    pub(crate) fn sealer(&self) -> &Sealer {
+    /// Returns the sealer of the data keys.
+    pub fn sealer(&self) -> &Sealer {
         &self.0.sealer
     }
 
     /// Returns the key from which the keys of a namespace's snapshots are derived.
-    pub(crate) fn data_key(&self, view: &View, namespace: &str) -> Result<[u8; 32], String> {
+    pub fn data_key(&self, view: &View, namespace: &str) -> Result<[u8; 32], String> {
         let key = data_key_secret(view, namespace)?;
         let secret = view.get(&key).and_then(|record| Secret::from_object(&record.object));
         let secret = secret.ok_or_else(|| {
@@ -109,7 +115,7 @@ impl Storage {
     }
 
     /// Starts a task that checks this server's access to the bucket.
-    pub(crate) fn start_probing(&self, tasks: &Tasks, id: ServerId) {
+    pub fn start_probing(&self, tasks: &Tasks, id: ServerId) {
         let Ok(bucket) = self.bucket().cloned() else { return };
         let storage = self.clone();
         let token = tasks.token();
@@ -145,7 +151,7 @@ impl Storage {
     }
 
     /// Adds the bucket and its problem to this server's status.
-    pub(crate) fn describe(&self, status: &mut ServerStatus) {
+    pub fn describe(&self, status: &mut ServerStatus) {
         status.bucket = self.settings().map(Settings::url).unwrap_or_default();
         let state = self.state();
         let backup_problem = state.backup_problem.as_ref().filter(|_| status.role == "leader");
@@ -154,7 +160,7 @@ impl Storage {
     }
 
     /// Registers an upload, which garbage collection waits for until the result is dropped.
-    pub(crate) fn begin_upload(&self, namespace: &str) -> Arc<str> {
+    pub fn begin_upload(&self, namespace: &str) -> Arc<str> {
         let upload = Arc::from(namespace);
         let mut state = self.state();
         state.uploads.retain(|upload| upload.strong_count() > 0);
@@ -163,7 +169,7 @@ impl Storage {
     }
 
     /// Returns the running uploads of a namespace.
-    pub(crate) fn uploads(&self, namespace: &str) -> Vec<Weak<str>> {
+    pub fn uploads(&self, namespace: &str) -> Vec<Weak<str>> {
         let is_running =
             |upload: &&Weak<str>| upload.upgrade().is_some_and(|name| *name == *namespace);
         self.state().uploads.iter().filter(is_running).cloned().collect()
@@ -176,14 +182,14 @@ impl Storage {
 
 /// Returns the Secret with a namespace's data key. It is out of the tenant's reach, and named by
 /// uid, so that a recreated namespace gets another.
-pub(crate) fn data_key_secret(view: &View, namespace: &str) -> Result<Key, String> {
+pub fn data_key_secret(view: &View, namespace: &str) -> Result<Key, String> {
     let record = view.get(&Key::cluster(Kind::Namespace, namespace));
     let record = record.ok_or_else(|| format!("namespace {namespace} does not exist"))?;
     Ok(Key::new(Kind::Secret, SYSTEM_NAMESPACE, format!("data-key.{}", record.metadata().uid)))
 }
 
 /// Returns the alarms about the buckets of these servers.
-pub(crate) fn alarms(servers: &[ServerStatus]) -> Vec<String> {
+pub fn alarms(servers: &[ServerStatus]) -> Vec<String> {
     let reachable = || servers.iter().filter(|server| server.error.is_empty());
     let mut alarms: Vec<String> = reachable()
         .filter(|server| !server.bucket_problem.is_empty())
@@ -198,17 +204,6 @@ pub(crate) fn alarms(servers: &[ServerStatus]) -> Vec<String> {
         }));
     }
     alarms
-}
-
-impl From<boss_bucket::Error> for Error {
-    fn from(error: boss_bucket::Error) -> Self {
-        match error {
-            boss_bucket::Error::Unavailable(_) | boss_bucket::Error::Slow(_) => {
-                Self::Unavailable(error.to_string())
-            }
-            _ => Self::Precondition(error.to_string()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! A controller's access to the registry during one term: reads, writes under its own name, and
 //! change notifications.
 
+use std::sync::Arc;
+
 use boss_proto::{
     ids::Revision,
     key::Key,
@@ -13,28 +15,45 @@ use boss_proto::{
     v1::{Object, PodStatus, Preconditions, Propagation, object::Body},
 };
 use boss_raft::{
-    Handle, WatchError, WatchFilter, Watcher,
-    state::{Outcome, Record, View, rbac::SERVERS_GROUP},
+    Handle, ProposeError, WatchError, WatchFilter, Watcher,
+    state::{Outcome, Record, Rejection, View, rbac::SERVERS_GROUP},
 };
-use futures_util::{FutureExt, StreamExt, TryStreamExt, future::select_all, stream};
+use futures_util::{
+    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
+    future::{BoxFuture, select_all},
+    stream,
+};
 
-use super::{driver::Error, failures::Failures, was_written};
 use crate::writes;
 
 /// One controller's handle to the registry. It is valid for one term: apply rejects its writes in
 /// any other.
 #[derive(Clone)]
-pub(crate) struct Leader {
+pub struct Leader {
     handle: Handle,
     term: u64,
     caller: Caller,
     /// Gets the rejected writes, under the name of the controller.
-    failures: Option<(Failures, &'static str)>,
+    failures: Option<(Arc<dyn FailureReporter>, &'static str)>,
+}
+
+/// Shows on an object what the controller `source` cannot do for it.
+pub trait FailureReporter: Send + Sync {
+    /// Reports that the controller cannot do its work for the object.
+    fn report(&self, record: &Record, source: &'static str, reason: &'static str, message: String);
+
+    /// Records the outcome of a write: the reason and message of its rejection, if any.
+    fn record_write(
+        &self,
+        record: &Record,
+        source: &'static str,
+        rejection: Option<(&'static str, String)>,
+    );
 }
 
 /// A write with its preconditions.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Write {
+pub struct Write {
     action: Option<Action>,
     preconditions: Option<Preconditions>,
     /// The admission epoch at which the write was admitted, if it went through admission. If the
@@ -55,13 +74,13 @@ impl From<Action> for Write {
 impl Write {
     /// Creates an object whose uid is set.
     #[must_use]
-    pub(crate) fn create(object: impl Into<Object>) -> Self {
+    pub fn create(object: impl Into<Object>) -> Self {
         Action::Create(Create { object: Some(object.into()) }).into()
     }
 
     /// Wraps an admitted operation, to be proposed under the controller's own name.
     #[must_use]
-    pub(crate) fn admitted(operation: Operation) -> Self {
+    pub fn admitted(operation: Operation) -> Self {
         let Operation {
             action, preconditions, admission_epoch, admitted_revision, admitted, ..
         } = operation;
@@ -70,12 +89,12 @@ impl Write {
 
     /// Makes a rejection show on `record`, instead of on the object that is written.
     #[must_use]
-    pub(crate) fn on_behalf_of(self, record: &Record, reason: &'static str) -> Self {
+    pub fn on_behalf_of(self, record: &Record, reason: &'static str) -> Self {
         Self { subject: Some((record.key.clone(), reason)), ..self }
     }
 
     /// Whether the write creates a pod.
-    pub(crate) fn creates_pod(&self) -> bool {
+    pub fn creates_pod(&self) -> bool {
         let Some(Action::Create(create)) = &self.action else { return false };
         create.object.as_ref().and_then(Object::kind) == Some(Kind::Pod)
     }
@@ -93,7 +112,7 @@ impl Write {
     }
 
     /// Returns the uid of the object that the write creates.
-    pub(crate) fn created_uid(&self) -> Option<&str> {
+    pub fn created_uid(&self) -> Option<&str> {
         let Some(Action::Create(create)) = &self.action else { return None };
         Some(&create.object.as_ref()?.metadata()?.uid)
     }
@@ -101,7 +120,7 @@ impl Write {
     /// Sets the sandbox id of the pod that the write creates. Admission clears the id, so this must
     /// come after it. Apply ignores the id below version 10.
     #[must_use]
-    pub(crate) fn with_sandbox_uid(mut self, uid: &str) -> Self {
+    pub fn with_sandbox_uid(mut self, uid: &str) -> Self {
         if let Some(Action::Create(Create { object: Some(object) })) = &mut self.action
             && let Some(Body::Pod(pod)) = &mut object.body
         {
@@ -113,7 +132,7 @@ impl Write {
     /// Sets the run state of the pod that the write creates, and the status fields with which it
     /// continues another pod. Admission allows neither, so this must come after it.
     #[must_use]
-    pub(crate) fn with_state(mut self, run_state: &str, status: PodStatus) -> Self {
+    pub fn with_state(mut self, run_state: &str, status: PodStatus) -> Self {
         if let Some(Action::Create(Create { object: Some(object) })) = &mut self.action
             && let Some(Body::Pod(pod)) = &mut object.body
         {
@@ -126,27 +145,27 @@ impl Write {
     /// Makes a pod create replace the pod with the same name, if that is unchanged since
     /// `observed`.
     #[must_use]
-    pub(crate) fn replace_if_unchanged(self, observed: &Record) -> Self {
+    pub fn replace_if_unchanged(self, observed: &Record) -> Self {
         Self { preconditions: Some(unchanged_precondition(observed)), ..self }
     }
 
     /// Replaces an object if it is unchanged since `observed`.
     #[must_use]
-    pub(crate) fn update(observed: &Record, object: impl Into<Object>) -> Self {
+    pub fn update(observed: &Record, object: impl Into<Object>) -> Self {
         let action = Action::Update(Update { object: Some(object.into()) });
         Self { preconditions: Some(unchanged_precondition(observed)), ..action.into() }
     }
 
     /// Replaces an object's status if the object is unchanged since `observed`.
     #[must_use]
-    pub(crate) fn status(observed: &Record, object: impl Into<Object>) -> Self {
+    pub fn status(observed: &Record, object: impl Into<Object>) -> Self {
         let action = Action::UpdateStatus(UpdateStatus { object: Some(object.into()) });
         Self { preconditions: Some(unchanged_precondition(observed)), ..action.into() }
     }
 
     /// Deletes the object with this uid, even if it has changed.
     #[must_use]
-    pub(crate) fn delete(observed: &Record) -> Self {
+    pub fn delete(observed: &Record) -> Self {
         let delete = Delete { key: Some(observed.key.to_proto()), ..Default::default() };
         let preconditions =
             Preconditions { uid: Some(observed.uid().to_string()), resource_version: None };
@@ -155,13 +174,13 @@ impl Write {
 
     /// Deletes the object if it is unchanged since `observed`.
     #[must_use]
-    pub(crate) fn delete_unchanged(observed: &Record) -> Self {
+    pub fn delete_unchanged(observed: &Record) -> Self {
         Self { preconditions: Some(unchanged_precondition(observed)), ..Self::delete(observed) }
     }
 
     /// Deletes a pod without a grace period, if it is unchanged since `observed`.
     #[must_use]
-    pub(crate) fn kill_unchanged(observed: &Record) -> Self {
+    pub fn kill_unchanged(observed: &Record) -> Self {
         let mut write = Self::delete_unchanged(observed);
         if let Some(Action::Delete(delete)) = &mut write.action {
             delete.grace_period_seconds = Some(0);
@@ -171,7 +190,7 @@ impl Write {
 
     /// Deletes the object with this uid in the foreground, after its dependents.
     #[must_use]
-    pub(crate) fn delete_in_foreground(observed: &Record) -> Self {
+    pub fn delete_in_foreground(observed: &Record) -> Self {
         let mut write = Self::delete(observed);
         if let Some(Action::Delete(delete)) = &mut write.action {
             delete.set_propagation(Propagation::Foreground);
@@ -181,7 +200,7 @@ impl Write {
 
     /// Combines writes into one atomic transaction.
     #[must_use]
-    pub(crate) fn transaction(writes: impl Iterator<Item = Self>) -> Self {
+    pub fn transaction(writes: impl Iterator<Item = Self>) -> Self {
         let inner = |write: Self| Operation {
             action: write.action,
             preconditions: write.preconditions,
@@ -191,7 +210,7 @@ impl Write {
     }
 
     /// Converts the write to a log operation.
-    pub(crate) fn operation(self, caller: Caller, term: u64) -> Operation {
+    pub fn operation(self, caller: Caller, term: u64) -> Operation {
         Operation {
             caller: Some(caller),
             preconditions: self.preconditions,
@@ -206,7 +225,7 @@ impl Write {
 
     /// Binds a pod to a node.
     #[must_use]
-    pub(crate) fn bind(bind: Bind) -> Self {
+    pub fn bind(bind: Bind) -> Self {
         Action::Bind(bind).into()
     }
 }
@@ -221,7 +240,7 @@ fn unchanged_precondition(observed: &Record) -> Preconditions {
 impl Leader {
     /// Creates the handle of the named controller for this term.
     #[must_use]
-    pub(crate) fn new(handle: Handle, term: u64, name: &str) -> Self {
+    pub fn new(handle: Handle, term: u64, name: &str) -> Self {
         let uid = if name == "scheduler" {
             "system:scheduler".to_owned()
         } else {
@@ -234,12 +253,16 @@ impl Leader {
 
     /// Makes [`Self::write`] report the writes that apply rejects.
     #[must_use]
-    pub(super) fn reporting_to(self, failures: Failures, controller: &'static str) -> Self {
+    pub fn reporting_to(
+        self,
+        failures: Arc<dyn FailureReporter>,
+        controller: &'static str,
+    ) -> Self {
         Self { failures: Some((failures, controller)), ..self }
     }
 
     /// Shows on the object that this controller cannot do its work for it.
-    pub(super) fn report(&self, record: &Record, reason: &'static str, message: String) {
+    pub fn report(&self, record: &Record, reason: &'static str, message: String) {
         if let Some((failures, controller)) = &self.failures {
             failures.report(record, controller, reason, message);
         }
@@ -247,37 +270,37 @@ impl Leader {
 
     /// Returns the locally applied state. On a ready leader it includes all earlier terms.
     #[must_use]
-    pub(crate) fn view(&self) -> View {
+    pub fn view(&self) -> View {
         self.handle.view()
     }
 
     /// Returns the addresses at which clients reach the members.
-    pub(super) fn api_addresses(&self) -> Vec<String> {
+    pub fn api_addresses(&self) -> Vec<String> {
         self.handle.members().into_iter().map(|member| member.api).collect()
     }
 
     /// Watches a kind for changes after `from`.
     #[must_use]
-    pub(crate) fn watch(&self, kind: Kind, from: Revision) -> Watcher {
+    pub fn watch(&self, kind: Kind, from: Revision) -> Watcher {
         self.handle.watch(WatchFilter::in_kind(kind), from)
     }
 
     /// Subscribes to future changes of these kinds.
     #[must_use]
-    pub(crate) fn changes(&self, kinds: &[Kind]) -> Changes {
+    pub fn changes(&self, kinds: &[Kind]) -> Changes {
         self.changes_after(kinds, self.view().revision())
     }
 
     /// Subscribes to changes of these kinds after the revision `from`.
     #[must_use]
-    pub(crate) fn changes_after(&self, kinds: &[Kind], from: Revision) -> Changes {
+    pub fn changes_after(&self, kinds: &[Kind], from: Revision) -> Changes {
         let watchers = kinds.iter().map(|kind| (*kind, self.watch(*kind, from))).collect();
         Changes { leader: self.clone(), watchers }
     }
 
     /// Resolves when a write after `observed` has changed an ownership or started a deletion that
     /// waits for dependents.
-    pub(crate) async fn owners_changed(&self, observed: Revision) {
+    pub async fn owners_changed(&self, observed: Revision) {
         let mut applied = self.handle.applied();
         if applied.wait_for(|_| self.view().owners().last_change() > observed).await.is_err() {
             // The server is stopping, and will cancel this controller.
@@ -286,43 +309,45 @@ impl Leader {
     }
 
     /// Commits the writes in order, in as few entries as possible. Returns one outcome for each.
-    pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<Vec<Outcome>, Error> {
-        let reported = writes.iter().filter(|_| self.failures.is_some());
-        let targets: Vec<_> =
-            reported.map(|write| (write.target(), write.subject.clone())).collect();
-        let outcomes =
-            self.commit(writes.into_iter().map(|write| vec![self.operation(write)])).await?;
-        let Some((failures, controller)) = &self.failures else { return Ok(outcomes) };
-        let view = self.view();
-        for ((target, subject), outcome) in targets.into_iter().zip(&outcomes) {
-            let Some((verb, key)) = target else { continue };
-            let rejection = match was_written(outcome, &key) {
-                Ok(true) => None,
-                // The message lacks the name, which may differ between attempts.
-                Err(Error::Refused { reason, .. }) => {
-                    Some(format!("cannot {verb} {}: {reason}", key.kind))
+    pub fn write(&self, writes: Vec<Write>) -> BoxFuture<'_, Result<Vec<Outcome>, Error>> {
+        Box::pin(async move {
+            let reported = writes.iter().filter(|_| self.failures.is_some());
+            let targets: Vec<_> =
+                reported.map(|write| (write.target(), write.subject.clone())).collect();
+            let outcomes =
+                self.commit(writes.into_iter().map(|write| vec![self.operation(write)])).await?;
+            let Some((failures, controller)) = &self.failures else { return Ok(outcomes) };
+            let view = self.view();
+            for ((target, subject), outcome) in targets.into_iter().zip(&outcomes) {
+                let Some((verb, key)) = target else { continue };
+                let rejection = match was_written(outcome, &key) {
+                    Ok(true) => None,
+                    // The message lacks the name, which may differ between attempts.
+                    Err(Error::Refused { reason, .. }) => {
+                        Some(format!("cannot {verb} {}: {reason}", key.kind))
+                    }
+                    Ok(false) | Err(_) => continue,
+                };
+                let (subject, reason) = subject.unwrap_or((key, "WriteRejected"));
+                match (view.get(&subject), rejection) {
+                    (Some(record), rejection) => {
+                        failures.record_write(
+                            record,
+                            controller,
+                            rejection.map(|message| (reason, message)),
+                        );
+                    }
+                    (None, Some(message)) => tracing::warn!(controller, object = %subject, message),
+                    (None, None) => {}
                 }
-                Ok(false) | Err(_) => continue,
-            };
-            let (subject, reason) = subject.unwrap_or((key, "WriteRejected"));
-            match (view.get(&subject), rejection) {
-                (Some(record), rejection) => {
-                    failures.record_write(
-                        record,
-                        controller,
-                        rejection.map(|message| (reason, message)),
-                    );
-                }
-                (None, Some(message)) => tracing::warn!(controller, object = %subject, message),
-                (None, None) => {}
             }
-        }
-        Ok(outcomes)
+            Ok(outcomes)
+        })
     }
 
     /// Commits operations, which may come from other callers in this term. Each group stays within
     /// one entry.
-    pub(crate) async fn commit(
+    pub async fn commit(
         &self,
         groups: impl Iterator<Item = Vec<Operation>>,
     ) -> Result<Vec<Outcome>, Error> {
@@ -331,24 +356,33 @@ impl Leader {
 
     /// Like [`Self::commit`], with up to `depth` entries in flight. After an error, later entries
     /// than the failed one may still be committed.
-    pub(crate) async fn commit_pipelined(
+    pub async fn commit_pipelined(
         &self,
         groups: impl Iterator<Item = Vec<Operation>>,
         depth: usize,
     ) -> Result<Vec<Outcome>, Error> {
-        let entries = stream::iter(into_entries(&self.view(), groups));
-        Ok(entries.map(|entry| self.handle.propose(entry)).buffered(depth).try_concat().await?)
+        let entries = into_entries(&self.view(), groups);
+        self.propose_entries(entries, depth).await
+    }
+
+    fn propose_entries(
+        &self,
+        entries: Vec<Vec<Operation>>,
+        depth: usize,
+    ) -> BoxFuture<'_, Result<Vec<Outcome>, Error>> {
+        let proposals = stream::iter(entries).map(|entry| self.handle.propose(entry));
+        Box::pin(proposals.buffered(depth).try_concat().err_into())
     }
 
     /// Waits until every earlier proposal has either been applied locally or can never be
     /// committed.
-    pub(crate) async fn barrier(&self) -> Result<(), Error> {
+    pub async fn barrier(&self) -> Result<(), Error> {
         self.handle.propose(Vec::new()).await?;
         Ok(())
     }
 
     /// Converts a write to a log operation of this controller.
-    pub(crate) fn operation(&self, write: Write) -> Operation {
+    pub fn operation(&self, write: Write) -> Operation {
         write.operation(self.caller.clone(), self.term)
     }
 }
@@ -379,22 +413,19 @@ fn into_entries(view: &View, groups: impl Iterator<Item = Vec<Operation>>) -> Ve
 const IRRELEVANT_BATCH_DELAY: std::time::Duration = std::time::Duration::from_millis(10);
 
 /// Change notifications for a controller. They carry no data.
-pub(crate) struct Changes {
+pub struct Changes {
     leader: Leader,
     watchers: Vec<(Kind, Watcher)>,
 }
 
 impl Changes {
     /// Resolves when one of the kinds has changed since the last call.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         self.next_batch().await;
     }
 
     /// Resolves when a relevant event has occurred, or may have been missed.
-    pub(crate) async fn next_matching(
-        &mut self,
-        is_relevant: fn(&boss_raft::state::Event) -> bool,
-    ) {
+    pub async fn next_matching(&mut self, is_relevant: fn(&boss_raft::state::Event) -> bool) {
         while self
             .next_batch()
             .await
@@ -421,6 +452,42 @@ impl Changes {
             }
             // The server is stopping. Returning would cause a busy loop that delays the shutdown.
             Err(WatchError::Closed) => std::future::pending().await,
+        }
+    }
+}
+
+/// The reason why a reconcile failed. It is retried with backoff.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The write was not proposed, or its outcome is unknown.
+    #[error("the outcome of a write is unknown: {0}")]
+    Propose(#[from] ProposeError),
+    /// Apply rejected a controller's write, which indicates a bug or a newer leader.
+    #[error("{subject} was refused: {reason}")]
+    Refused {
+        /// The subject of the write.
+        subject: String,
+        /// The reason for the rejection.
+        reason: String,
+    },
+}
+
+/// Returns whether a controller's write was applied. `false` means that the object changed or was
+/// deleted since it was read, which triggers another reconcile. Any other rejection is an error.
+pub fn was_written(outcome: &Outcome, key: &Key) -> Result<bool, Error> {
+    match outcome {
+        Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::Txn { .. } => Ok(true),
+        Outcome::Readmit
+        | Outcome::Rejected(
+            Rejection::Conflict { .. }
+            | Rejection::NotFound
+            | Rejection::UidMismatch { .. }
+            | Rejection::AlreadyExists { .. }
+            | Rejection::NamespaceMissing { .. }
+            | Rejection::NamespaceTerminating { .. },
+        ) => Ok(false),
+        Outcome::Rejected(rejection) => {
+            Err(Error::Refused { subject: key.to_string(), reason: rejection.to_string() })
         }
     }
 }

@@ -6,7 +6,7 @@ mod derive;
 mod query;
 mod segment;
 mod store;
-pub(crate) mod webhook;
+mod webhook;
 
 use std::{
     io,
@@ -17,10 +17,12 @@ use std::{
 
 use boss_base::{
     clock::Clock,
+    metric_definitions::server as metric,
     tasks::{OnExit, Tasks},
 };
 use boss_proto::{egress::Entry, peer::v1::LifecycleBatch as Batch};
 use boss_raft::{AppliedChanges, Exporter, state::Position};
+use boss_server_access::error::Error;
 use prost::Message;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -29,7 +31,6 @@ pub use self::{
     query::{Page, Query},
     webhook::Dispatcher,
 };
-use crate::{error::Error, metric_definitions as metric};
 
 /// How long events are kept, and retried by webhooks.
 const RETENTION_MS: u64 = 7 * 86_400_000;

@@ -2,14 +2,12 @@
 //! revision. Independent of the transport.
 
 mod access;
-#[cfg(any(test, fuzzing))]
-pub mod fuzz;
+#[cfg(test)]
+mod fuzz;
 mod historical;
 mod leader_contact;
 mod list;
 mod pages;
-mod placement;
-mod queue;
 mod token;
 mod watch;
 mod watch_limits;
@@ -32,28 +30,26 @@ use boss_raft::{
     Handle,
     state::{Record, View, rbac::Attributes},
 };
-
-use bytes::Bytes;
-use metrics::Counter;
-
-pub use self::{
-    access::CollectionAccess,
-    list::{GetQuery, ListQuery, Page},
-    placement::{Explanation, Verdict},
-    watch::{Delivery, Watch, WatchQuery},
-};
-use self::{
-    historical::HistoricalRead, leader_contact::LeaderContact, pages::Pages, watch::Departures,
-    watch_limits::OpenWatches,
-};
-pub use crate::error::read::Error;
-use crate::{
-    admission::{Refusal, authorize},
+use boss_server_access::{
     auth::{
         Authenticator, Identity,
         node_authorizer::{self, ObjectAccess},
     },
+    error::{Refusal, read::Error},
     sealing::Sealer,
+};
+use boss_server_admission::authorize;
+use bytes::Bytes;
+use metrics::Counter;
+
+pub(crate) use self::access::CollectionAccess;
+use self::{
+    historical::HistoricalRead, leader_contact::LeaderContact, pages::Pages, watch::Departures,
+    watch_limits::OpenWatches,
+};
+pub use self::{
+    list::{GetQuery, ListQuery},
+    watch::{Delivery, WatchQuery},
 };
 
 /// The freshness that a read requires.
@@ -88,7 +84,6 @@ struct ReadsState {
     authenticator: Authenticator,
     sealer: Sealer,
     pages: Pages,
-    queue: queue::QueueCache,
     contact: LeaderContact,
     watches: OpenWatches,
     departures: Departures,
@@ -110,11 +105,10 @@ impl Reads {
             authenticator,
             sealer,
             pages: Pages::new(clock.clone()),
-            queue: queue::QueueCache::new(clock.clone()),
             contact: LeaderContact::new(clock),
             watches: OpenWatches::default(),
             departures: Departures::default(),
-            watch_events: metrics::counter!(crate::metric_definitions::WATCH_EVENTS),
+            watch_events: metrics::counter!(boss_base::metric_definitions::server::WATCH_EVENTS),
         });
         let state = shared.clone();
         let token = tasks.token();
@@ -236,7 +230,7 @@ impl Reads {
     }
 
     /// Returns the sealer that decrypts Secrets.
-    pub(crate) fn sealer(&self) -> &Sealer {
+    pub fn sealer(&self) -> &Sealer {
         &self.0.sealer
     }
 
@@ -247,7 +241,7 @@ impl Reads {
 }
 
 /// Whether a Service from an early release has the address of `default/kubernetes`, and keeps it.
-pub(crate) fn is_api_address_taken(view: &View) -> bool {
+pub fn is_api_address_taken(view: &View) -> bool {
     let mut services =
         view.list(Kind::Service, None).filter_map(|record| Service::from_object(&record.object));
     services.any(|service| api_service::has_address(service) && !api_service::is_built_in(service))

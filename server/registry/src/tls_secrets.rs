@@ -5,24 +5,25 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use boss_gateway::proxy::{BadCertificate, Certificate};
 use boss_proto::{ids::Revision, key::Key, object::Resource, v1::Secret};
+use boss_proxy::{BadCertificate, Certificate};
 use boss_raft::state::{Record, View};
-
-use crate::sealing::Sealer;
+use boss_server_access::sealing::Sealer;
 
 type CacheEntries = HashMap<Key, (Revision, Result<Certificate, BadCertificate>)>;
 
+/// The parsed certificates, by the key of their Secret.
 #[derive(Default)]
-pub(crate) struct Certificates(Mutex<CacheEntries>);
+pub struct Certificates(Mutex<CacheEntries>);
 
 impl Certificates {
-    pub(crate) fn get(&self, secret: &Arc<Record>, sealer: &Sealer) -> Option<Certificate> {
+    /// Returns the certificate in a Secret, if it is usable.
+    pub fn get(&self, secret: &Arc<Record>, sealer: &Sealer) -> Option<Certificate> {
         self.parse(secret, sealer)?.ok()
     }
 
     /// Returns the certificate or its problem, or `None` if the Secret cannot be decrypted now.
-    pub(crate) fn parse(
+    pub fn parse(
         &self,
         secret: &Arc<Record>,
         sealer: &Sealer,
@@ -45,7 +46,7 @@ impl Certificates {
     }
 
     /// Drops the entries, including private keys, of Secrets that have changed or been deleted.
-    pub(crate) fn forget_stale(&self, view: &View) {
+    pub fn forget_stale(&self, view: &View) {
         self.lock().retain(|key, (revision, _)| {
             view.get(key).is_some_and(|record| record.revision == *revision)
         });

@@ -17,11 +17,13 @@ use boss_base::{
     net::Network,
     tasks::{OnExit, Tasks},
 };
-use boss_gateway::proxy::upstream::HttpClient;
+use boss_proxy::upstream::HttpClient;
 use boss_raft::{
     Handle,
     state::{Digest, View},
 };
+use boss_server_access::error::Refusal;
+use boss_server_admission::webhooks::{Call, Calls, Conditions, Connect, Response};
 use prost::Message;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
@@ -29,13 +31,7 @@ use tokio::{
 };
 
 use self::progress::Progress;
-use crate::{
-    admission::{
-        Refusal,
-        webhooks::{Call, Calls, Conditions, Connect, Response},
-    },
-    sessions::Sessions,
-};
+use crate::nodes::Nodes;
 
 /// How long a request waits if its retry can resume it.
 const RESUMABLE_WAIT: Duration = Duration::from_secs(2);
@@ -62,7 +58,7 @@ pub struct WebhooksDeps {
     /// The registry, in which Services are resolved.
     pub raft: Handle,
     /// The tunnels to pods.
-    pub sessions: Arc<Sessions>,
+    pub sessions: Arc<dyn Nodes>,
     /// The network in which URLs are reached.
     pub network: Network,
     /// The randomness that chooses an endpoint.
@@ -115,7 +111,7 @@ impl Webhooks {
 
     /// Runs `admit` until it has all responses, and returns its result with the view that it used.
     /// `id` identifies a request that its client retries after [`Refusal::WebhookPending`].
-    pub(crate) async fn admit<T>(
+    pub async fn admit<T>(
         &self,
         view: View,
         id: Option<Digest>,
@@ -142,7 +138,7 @@ impl Webhooks {
     }
 
     /// Like [`Self::admit`], but never waits. Identical requests in the same `round` are distinct.
-    pub(crate) fn try_admit<T>(
+    pub fn try_admit<T>(
         &self,
         view: &View,
         (id, round): (Digest, Option<u64>),
@@ -158,11 +154,7 @@ impl Webhooks {
     }
 
     /// Submits an authorized connection to the webhooks that match it.
-    pub(crate) async fn admit_connect(
-        &self,
-        view: View,
-        connect: Connect<'_>,
-    ) -> Result<(), Refusal> {
+    pub async fn admit_connect(&self, view: View, connect: Connect<'_>) -> Result<(), Refusal> {
         let check = |view: &View, calls: &Calls| connect.check(view, Some(calls));
         // A connection has no seat in the write queue, so it does not count as waiting.
         let mut progress = Progress::new(view, self);

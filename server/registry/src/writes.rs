@@ -10,6 +10,7 @@ mod forwarding;
 mod incarnation;
 mod large;
 mod peers;
+mod placement;
 mod pools;
 mod stream;
 mod streaming;
@@ -18,7 +19,7 @@ mod wire;
 
 use std::{sync::Arc, time::Duration};
 
-use boss_base::{clock::Clock, failpoints, tasks::Tasks};
+use boss_base::{clock::Clock, failpoints, metric_definitions::server as metric, tasks::Tasks};
 use boss_proto::{
     encoded::WriteResponse,
     ids::{Revision, ServerId, Uid},
@@ -31,24 +32,30 @@ use boss_raft::{
     Handle, Leadership, ProposeError,
     state::{Digest, Outcome, Rejection, View, preview, rbac::Attributes},
 };
+use boss_server_access::{
+    auth::{Authenticator, Identity},
+    error::{Refusal, write::Error},
+    flow_control::{FlowControl, Purpose},
+    sealing::Sealer,
+};
+use boss_server_admission::{
+    self as admission, Collection, LeaderInputs, Policies, Write, webhooks::Calls,
+};
+use boss_server_objects::ingress;
 use boss_trace::{Span, TraceContext};
+use futures_util::future::BoxFuture;
 
 use self::{batching::Batcher, forward_stream::ForwardStreams};
-pub(crate) use self::{forwarding::is_connect_error, large::weight, wire::key_of};
 pub use self::{
-    incarnation::{IncarnationInterceptor, check_incarnation},
-    peers::{PeerClient, Peers, Unreachable},
-    wire::{IncomingWrite, Reply, ReplyWithWarnings},
+    forwarding::is_connect_error,
+    incarnation::check_incarnation,
+    peers::{PeerClient, Peers},
+    placement::{Placer, Scheduler, WhenBusy},
+    wire::{IncomingWrite, Reply, ReplyWithWarnings, key_of},
 };
-pub use crate::error::write::Error;
+pub(crate) use self::{incarnation::IncarnationInterceptor, large::weight};
 use crate::{
-    admission::{self, Calls, Collection, LeaderInputs, Policies, Refusal, Write},
-    auth::{Authenticator, Identity},
-    flow_control::{FlowControl, Purpose},
-    metric_definitions as metric,
-    scheduler::place_on_create::PlaceOnCreate,
-    sealing::Sealer,
-    sessions::Sessions,
+    nodes::Nodes,
     webhooks::{self, Webhooks},
 };
 
@@ -79,9 +86,9 @@ struct WritesState {
     clock: Arc<dyn Clock>,
     policies: Policies,
     webhooks: Webhooks,
-    place_on_create: PlaceOnCreate,
-    sessions: Arc<Sessions>,
-    ingress: Option<crate::ingress::Settings>,
+    placer: Placer,
+    sessions: Arc<dyn Nodes>,
+    ingress: Option<ingress::Settings>,
 }
 
 /// The dependencies of the write path.
@@ -105,11 +112,11 @@ pub struct WritesDeps {
     /// Calls admission webhooks.
     pub webhooks: Webhooks,
     /// Places new pods on nodes.
-    pub place_on_create: PlaceOnCreate,
+    pub placer: Placer,
     /// Tracks node liveness. Used to avoid claiming a pod on an unresponsive node.
-    pub sessions: Arc<Sessions>,
+    pub sessions: Arc<dyn Nodes>,
     /// The Ingress settings, used to warn the authors of Ingresses that this server does not serve.
-    pub ingress: Option<crate::ingress::Settings>,
+    pub ingress: Option<ingress::Settings>,
 }
 
 /// The result of one attempt.
@@ -141,7 +148,7 @@ impl Writes {
             clock,
             tasks,
             webhooks,
-            place_on_create,
+            placer,
             sessions,
             ingress,
         } = deps;
@@ -160,57 +167,59 @@ impl Writes {
             clock,
             policies,
             webhooks,
-            place_on_create,
+            placer,
             sessions,
             ingress,
         }))
     }
 
     /// Executes one write of an authenticated caller on the current leader.
-    pub async fn submit(
-        &self,
-        identity: &Identity,
+    pub fn submit<'a>(
+        &'a self,
+        identity: &'a Identity,
         write: IncomingWrite,
-    ) -> Result<ReplyWithWarnings, Error> {
-        let deadline = self.0.clock.monotonic() + LEADER_WAIT_TIMEOUT;
-        let mut may_have_happened = false;
-        loop {
-            let attempt = match self.leader() {
-                Some(leader) if leader == self.0.id => {
-                    self.admit_and_propose(identity, &write).await
-                }
-                Some(leader) => {
-                    match self.acquire_if_large(identity, &write, write.bytes()).await {
-                        Ok(_permit) => self.forward(leader, identity, &write).await,
-                        Err(error) => Err(error),
+    ) -> BoxFuture<'a, Result<ReplyWithWarnings, Error>> {
+        Box::pin(async move {
+            let deadline = self.0.clock.monotonic() + LEADER_WAIT_TIMEOUT;
+            let mut may_have_happened = false;
+            loop {
+                let attempt = match self.leader() {
+                    Some(leader) if leader == self.0.id => {
+                        self.admit_and_propose(identity, &write).await
                     }
+                    Some(leader) => {
+                        match self.acquire_if_large(identity, &write, write.bytes()).await {
+                            Ok(_permit) => self.forward(leader, identity, &write).await,
+                            Err(error) => Err(error),
+                        }
+                    }
+                    None => Ok(Attempt::NoLeader),
+                };
+                let attempt = match attempt {
+                    Err(error) if may_have_happened && !error.rules_out_earlier_attempts() => {
+                        return Err(Error::Unknown { retryable: true });
+                    }
+                    attempt => attempt?,
+                };
+                match attempt {
+                    Attempt::Done(response) => return Ok(*response),
+                    Attempt::NoLeader => {}
+                    Attempt::Unknown => may_have_happened = true,
                 }
-                None => Ok(Attempt::NoLeader),
-            };
-            let attempt = match attempt {
-                Err(error) if may_have_happened && !error.rules_out_earlier_attempts() => {
-                    return Err(Error::Unknown { retryable: true });
+                if self.0.clock.monotonic() >= deadline {
+                    return Err(if may_have_happened {
+                        Error::Unknown { retryable: true }
+                    } else {
+                        Error::NoLeader
+                    });
                 }
-                attempt => attempt?,
-            };
-            match attempt {
-                Attempt::Done(response) => return Ok(*response),
-                Attempt::NoLeader => {}
-                Attempt::Unknown => may_have_happened = true,
+                self.wait_for_leadership_change().await;
             }
-            if self.0.clock.monotonic() >= deadline {
-                return Err(if may_have_happened {
-                    Error::Unknown { retryable: true }
-                } else {
-                    Error::NoLeader
-                });
-            }
-            self.wait_for_leadership_change().await;
-        }
+        })
     }
 
     /// Like `submit`, for a step of a long-running call, which the middleware has not queued.
-    pub(crate) async fn submit_step(
+    pub async fn submit_step(
         &self,
         identity: &Identity,
         write: IncomingWrite,
@@ -379,7 +388,7 @@ impl Writes {
         mut operations: Vec<Operation>,
     ) -> Result<Option<Outcome>, ProposeError> {
         let operation = operations.first().filter(|_| !write.is_dry_run());
-        let placed = operation.and_then(|operation| self.0.place_on_create.place(view, operation));
+        let placed = operation.and_then(|operation| self.0.placer.place(view, operation));
         let Some(placed) = placed else {
             return Ok(self.execute(view, write, operations).await?.pop());
         };

@@ -10,11 +10,12 @@ use boss_proto::{
     v1::{Node, Pod},
 };
 use boss_raft::state::{Record, feasible::Rejected};
+use boss_server_objects::nodes::architecture;
 
 use super::{Cluster, images::needed_by};
 
 /// A namespace and an image's full name. Namespaces share no lookups, because their credentials differ.
-pub(crate) type ImageKey = (String, String);
+pub type ImageKey = (String, String);
 
 /// The architectures that a pod can run on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -38,7 +39,7 @@ pub(super) struct ArchitectureIndex {
 impl ArchitectureIndex {
     pub(super) fn replace_node(&mut self, before: Option<&Record>, current: Option<&Record>) {
         for (record, change) in [(current, 1), (before, -1)] {
-            if let Some(name) = record.and_then(Record::node).and_then(of_node) {
+            if let Some(name) = record.and_then(Record::node).and_then(architecture) {
                 let count = self.node_counts.entry(name.to_owned()).or_default();
                 *count = count.saturating_add_signed(change);
             }
@@ -95,20 +96,15 @@ impl Architectures {
     /// Rejects a node of another architecture.
     pub(super) fn check(&self, node: &Node) -> Option<Rejected> {
         let Self::Only(set) = self else { return None };
-        let architecture = of_node(node).filter(|name| !set.contains(*name))?;
+        let architecture = architecture(node).filter(|name| !set.contains(*name))?;
         Some(Rejected::Architecture { architecture: architecture.to_owned() })
     }
 }
 
-/// Returns the node's architecture, as in OCI images.
-pub(crate) fn of_node(node: &Node) -> Option<&str> {
-    node.metadata.as_ref()?.labels.get(ARCHITECTURE_LABEL).map(String::as_str)
-}
-
 /// Returns the architecture that a pod has run on. It stays even without memory, because the pod's
 /// files are on top of that variant of its image. `node` is the pod's own, if it has one.
-pub(crate) fn of_files<'a>(pod: &'a Pod, node: Option<&'a Node>) -> Option<&'a str> {
-    node.and_then(of_node).or_else(|| {
+pub fn of_files<'a>(pod: &'a Pod, node: Option<&'a Node>) -> Option<&'a str> {
+    node.and_then(architecture).or_else(|| {
         let required = &hibernation::progress(pod).restore_requirements;
         ["amd64", "arm64"].into_iter().find(|name| {
             required.contains(&requirements::property(requirements::ARCHITECTURE, name))

@@ -93,12 +93,12 @@ mod tests {
         object::Resource,
         v1::{ObjectMeta, PersistentVolumeClaim, PersistentVolumeClaimVolume, Volume},
     };
+    use boss_server_fixtures::{pod, spec};
 
-    use super::super::{
-        Cluster, place,
-        tests::{cluster, pod, spec},
+    use super::{
+        super::{Cluster, place, tests::cluster},
+        *,
     };
-    use super::*;
 
     fn claim(name: &str) -> Arc<Record> {
         let metadata = ObjectMeta {

@@ -14,6 +14,7 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{View, feasible};
+use boss_server_objects::nodes::is_ready;
 
 /// The maximum number of nodes named in one list.
 const NAMED_MAX: usize = 100;
@@ -121,8 +122,7 @@ fn check_available<'n>(
 ) -> Result<&'n Provider, (UnavailableCause, String)> {
     let provider =
         provider.ok_or_else(|| (UnavailableCause::Provider, "provider not enabled".to_owned()))?;
-    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
-    if !conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True") {
+    if !is_ready(node) {
         return Err((UnavailableCause::Node, "node not ready".to_owned()));
     }
     if feasible::is_cordoned(node) {

@@ -101,15 +101,15 @@ pub(super) struct AssignedPod {
 
 /// A node with its usage, as a placement evaluates it.
 #[derive(Debug, Clone, Copy)]
-pub struct Candidate<'a> {
+pub(crate) struct Candidate<'a> {
     /// The Node object.
-    pub node: &'a Node,
+    pub(crate) node: &'a Node,
     /// The resources in use.
-    pub used: &'a NodeUsage,
+    pub(crate) used: &'a NodeUsage,
     /// The number of bound pods that are not running yet.
-    pub starting: u32,
+    pub(crate) starting: u32,
     /// The number of addresses in use from the node's pod CIDR.
-    pub addresses: u32,
+    pub(crate) addresses: u32,
 }
 
 static NO_USAGE: std::sync::LazyLock<NodeUsage> = std::sync::LazyLock::new(NodeUsage::default);
@@ -161,7 +161,7 @@ impl Cluster {
 
     /// Returns one node with its usage.
     #[must_use]
-    pub fn candidate(&self, name: &NodeName) -> Option<Candidate<'_>> {
+    pub(crate) fn candidate(&self, name: &NodeName) -> Option<Candidate<'_>> {
         self.to_candidate(name, self.nodes.get(name)?)
     }
 
@@ -190,7 +190,7 @@ impl Cluster {
 
     /// Returns the number of nodes.
     #[must_use]
-    pub fn node_count(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
@@ -205,7 +205,7 @@ impl Cluster {
     }
 
     /// Adds or updates a node.
-    pub fn set_node(&mut self, record: Arc<Record>) {
+    pub(crate) fn set_node(&mut self, record: Arc<Record>) {
         let name = NodeName::new(&*record.key.name);
         let before = self.nodes.get(&name).map(|record| images(record)).unwrap_or_default();
         if before != images(&record) && self.images.set(&name, images(&record)) {
@@ -221,7 +221,7 @@ impl Cluster {
     }
 
     /// Removes a node. Its pods' usage is kept, because they are still bound to its name.
-    pub fn remove_node(&mut self, name: &NodeName) {
+    pub(crate) fn remove_node(&mut self, name: &NodeName) {
         let before = self.nodes.remove(name);
         self.shares.replace_node(before.as_deref(), None);
         self.architectures.replace_node(before.as_deref(), None);
@@ -264,7 +264,7 @@ impl Cluster {
     }
 
     /// Adds or updates a pod. Returns the node on which this freed resources, if any.
-    pub fn set_pod(&mut self, record: Arc<Record>) -> Option<NodeName> {
+    pub(crate) fn set_pod(&mut self, record: Arc<Record>) -> Option<NodeName> {
         let before =
             self.pods.get(&record.key).map(AssignedPod::released_resources).unwrap_or_default();
         let freed = self.release(&record.key);
@@ -284,14 +284,14 @@ impl Cluster {
     }
 
     /// Removes a pod. Returns the node on which this freed resources, if any.
-    pub fn remove_pod(&mut self, key: &Key) -> Option<NodeName> {
+    pub(crate) fn remove_pod(&mut self, key: &Key) -> Option<NodeName> {
         self.pulls.release(key);
         self.release(key)
     }
 
     /// Accounts for a placement before it is committed. The event of the commit replaces the
     /// assumption.
-    pub fn assume(&mut self, pod: Arc<Record>, placement: &Placement) {
+    pub(crate) fn assume(&mut self, pod: Arc<Record>, placement: &Placement) {
         self.release(&pod.key);
         self.reserve_pulls(&pod, &placement.node);
         self.memory.count_start(&placement.node);
@@ -304,12 +304,12 @@ impl Cluster {
 
     /// Returns the node on which the pod is bound or assumed.
     #[must_use]
-    pub fn node_of(&self, key: &Key) -> Option<&NodeName> {
+    pub(crate) fn node_of(&self, key: &Key) -> Option<&NodeName> {
         self.pods.get(key).map(|assigned| &assigned.node)
     }
 
     /// Adds, updates or removes a claim. Its volume counts against its node's storage.
-    pub fn set_claim(&mut self, key: &Key, current: Option<Arc<Record>>) {
+    pub(crate) fn set_claim(&mut self, key: &Key, current: Option<Arc<Record>>) {
         let storage =
             |record: &Record| Some((record.assigned_node()?, requested_bytes(record.claim()?)));
         if let Some((node, bytes)) = current.as_deref().and_then(storage) {
@@ -478,7 +478,7 @@ impl Cluster {
 
 /// Returns the pod's priority, which defaults to 0.
 #[must_use]
-pub(crate) fn priority_of(pod: &Record) -> i32 {
+pub fn priority_of(pod: &Record) -> i32 {
     pod.pod_summary().map_or(0, |pod| pod.priority)
 }
 

@@ -1,8 +1,11 @@
-//! Chooses a node and a provider for a pod, and explains the choice. Pure: no clock, network,
-//! storage or runtime.
+//! Chooses a node and a provider for a pod, and explains the choice.
+//!
+//! Pure: no clock, network, storage or runtime. `boss-server-placement` runs it.
+
+#![warn(missing_docs)]
 
 mod affinity_index;
-pub(crate) mod architectures;
+pub mod architectures;
 mod blocked;
 mod claims;
 pub mod classes;
@@ -13,20 +16,19 @@ mod images;
 mod inter_pod;
 mod memory;
 mod moves;
-pub(crate) mod node_groups;
+pub mod node_groups;
 mod order;
-pub mod place_on_create;
 mod preempt;
-pub(crate) mod pulls;
-pub mod queue;
+mod pulls;
+mod queue;
 mod rankings;
 mod remedies;
-pub(crate) mod restore;
+pub mod restore;
 mod score;
 mod shares;
 pub mod state;
 mod unsatisfiable;
-pub(crate) mod waiting;
+pub mod waiting;
 
 use std::collections::BTreeSet;
 
@@ -46,6 +48,7 @@ use boss_raft::state::{
         providers_for,
     },
 };
+use boss_server_objects::pods;
 
 use self::{
     architectures::Architectures,
@@ -54,11 +57,12 @@ use self::{
     moves::Checkpoint,
     queue::depends_on_other_pods,
     rankings::{RankedNode, Ranking, Template},
+    score::{ReadyEstimate, Score},
 };
 pub use self::{
     cluster::Cluster,
+    node_groups::{Planner, ScalingPlan},
     preempt::{Cause, Preemption},
-    score::{ReadyEstimate, Score},
 };
 
 /// The minimum number of feasible nodes to score before choosing one. In a smaller cluster, all
@@ -79,11 +83,11 @@ pub struct Placement {
     /// The chosen provider on that node.
     pub provider: String,
     /// The winning score, which is the lowest of the compared nodes.
-    pub score: Score,
+    pub(crate) score: Score,
     /// The components of the estimated time to ready.
-    pub estimate: ReadyEstimate,
+    pub(crate) estimate: ReadyEstimate,
     /// The number of feasible nodes that were compared.
-    pub feasible_count: usize,
+    pub(crate) feasible_count: usize,
 }
 
 impl Placement {
@@ -332,11 +336,10 @@ impl<'a> Evaluator<'a> {
             under_pressure.into_iter().map(|pressure| Rejected::Pressure { pressure });
         let needs_address = self.pod.pod_summary().is_some_and(|pod| pod.has_own_network);
         let no_address = needs_address.then(|| no_free_address(candidate)).flatten();
-        let devices = crate::admission::unimplemented::has_unsupported_host_devices(self.spec)
-            .then(|| {
-                let problem = "spec.security.hostDevices needs the built-in container runtime";
-                Rejected::InvalidSpec(problem.to_owned())
-            });
+        let devices = pods::has_unsupported_host_devices(self.spec).then(|| {
+            let problem = "spec.security.hostDevices needs the built-in container runtime";
+            Rejected::InvalidSpec(problem.to_owned())
+        });
         let reasons: Vec<Rejected> = files
             .into_iter()
             .chain(self.architectures.check(node))
@@ -390,4 +393,4 @@ fn pressures(status: Option<&NodeStatus>) -> impl Iterator<Item = Pressure> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

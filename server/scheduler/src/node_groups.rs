@@ -23,19 +23,15 @@ use boss_raft::state::{
     Record, View,
     feasible::{NodeUsage, feasible, is_eligible},
 };
+use boss_server_objects::SYSTEM_NAMESPACE;
 
 use self::group::Group;
-pub(crate) use self::members::finish_start;
+pub use self::members::finish_start;
 use super::Cluster;
-use crate::admission::SYSTEM_NAMESPACE;
-
-/// Marks a new node that is cordoned until the pods of DaemonSets are bound. The waiting pods would
-/// otherwise take all its room. It is a label, because agents may not set those of Boss.
-pub(crate) const STARTING_LABEL: &str = "boss.dev/starting";
 
 /// The planner's state during one leader term.
 #[derive(Debug)]
-pub(crate) struct Planner {
+pub struct Planner {
     /// No timeout counts from before this time: nodes cannot register without a leader.
     started_ms: u64,
     /// Since when each node's capacity has not been needed.
@@ -44,20 +40,21 @@ pub(crate) struct Planner {
 
 /// The result of one pass.
 #[derive(Debug, Default)]
-pub(crate) struct ScalingPlan {
+pub struct ScalingPlan {
     /// Each group with its new status.
-    pub(crate) statuses: Vec<(Arc<Record>, NodeGroupStatus)>,
+    pub statuses: Vec<(Arc<Record>, NodeGroupStatus)>,
     /// The nodes that new pods should avoid, so that they become empty.
-    pub(crate) avoided: BTreeSet<NodeName>,
+    pub avoided: BTreeSet<NodeName>,
 }
 
 impl Planner {
-    pub(crate) fn new(now_ms: u64) -> Self {
+    /// Creates the planner of a leadership term that begins at `now_ms`.
+    pub fn new(now_ms: u64) -> Self {
         Self { started_ms: now_ms, surplus_since_ms: BTreeMap::new() }
     }
 
     /// Plans with `cluster`, a model of `view`. `random` provides the names of new nodes.
-    pub(crate) fn plan(
+    pub fn plan(
         &mut self,
         view: &View,
         mut cluster: Cluster,

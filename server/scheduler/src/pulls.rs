@@ -3,19 +3,13 @@
 
 use std::collections::HashMap;
 
-use boss_proto::{ids::NodeName, key::Key, quantity::Bytes, v1::Node};
+use boss_proto::{ids::NodeName, key::Key, v1::Node};
+use boss_server_objects::nodes::{BANDWIDTH_ANNOTATION, parse_bandwidth};
 
 use super::images::Images;
 
-/// The Node annotation with the bytes that the node pulls and unpacks per second, as a quantity.
-pub(crate) const BANDWIDTH_ANNOTATION: &str = "boss.dev/pull-bandwidth";
 /// About that of a gigabit network, in bytes per second.
 const BANDWIDTH_DEFAULT: u64 = 100_000_000;
-
-/// Parses a value of [`BANDWIDTH_ANNOTATION`].
-pub(crate) fn parse_bandwidth(text: &str) -> Option<u64> {
-    text.parse::<Bytes>().ok().map(|bytes| bytes.0).filter(|bytes| *bytes > 0)
-}
 
 /// Returns the time in which the node pulls this many bytes.
 pub(super) fn duration_us(node: &Node, bytes: u64) -> u64 {

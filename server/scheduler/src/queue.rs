@@ -29,7 +29,7 @@ const WAKE_BATCH_MAX: usize = 128;
 
 /// The inputs that decide where a pod fits. Equal for pods of one template.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Signature {
+pub(crate) struct Signature {
     namespace: String,
     /// For a pod with `spec.queue`: its operation, and the names of its snapshots and its group.
     request: Option<(Operation, Vec<String>)>,
@@ -54,7 +54,7 @@ enum Scope {
 impl Signature {
     /// Returns a pod's signature, which depends on what it needs and not on what it runs.
     #[must_use]
-    pub fn for_pod(pod: &Record) -> Self {
+    pub(crate) fn for_pod(pod: &Record) -> Self {
         let namespace = pod.key.namespace.clone();
         let architectures = Architectures::Any;
         let Some(spec) = pod.pod().and_then(|pod| pod.spec.as_ref()) else {
@@ -71,13 +71,13 @@ impl Signature {
 
     /// Narrows the signature to pods with the same namespace and labels.
     #[must_use]
-    pub fn labelled(self, pod: &Record) -> Self {
+    pub(crate) fn labelled(self, pod: &Record) -> Self {
         Self { scope: Scope::labelled(pod), ..self }
     }
 
     /// Narrows the signature to this pod.
     #[must_use]
-    pub fn for_single_pod(self, pod: &Record) -> Self {
+    pub(crate) fn for_single_pod(self, pod: &Record) -> Self {
         Self { scope: Scope::One(pod.key.clone()), ..self }
     }
 
@@ -151,7 +151,7 @@ struct ReadyPod {
 
 /// The queue of waiting pods. Each is either ready or parked.
 #[derive(Debug, Default)]
-pub struct Queue {
+pub(crate) struct Queue {
     /// The order of the ready pods of each namespace.
     ready: BTreeMap<String, BTreeMap<Rank, Key>>,
     waiting: HashMap<Key, ReadyPod>,
@@ -167,12 +167,12 @@ pub struct QueuedPod {
     /// The pod's latest record.
     pub record: Arc<Record>,
     /// The pod's signature.
-    pub signature: Signature,
+    pub(crate) signature: Signature,
 }
 
 impl Queue {
     /// Adds or updates a waiting pod.
-    pub fn push(&mut self, record: Arc<Record>) {
+    pub(crate) fn push(&mut self, record: Arc<Record>) {
         // A change to the status or to irrelevant labels cannot make the pod fit.
         if let Some((signature, rank)) = self.parked_signatures.get(&record.key)
             && *rank == Rank::of(&record)
@@ -206,7 +206,7 @@ impl Queue {
     }
 
     /// Removes a pod that is bound, terminal or deleted.
-    pub fn remove(&mut self, key: &Key) {
+    pub(crate) fn remove(&mut self, key: &Key) {
         self.take_ready(key);
         if let Some((signature, rank)) = self.parked_signatures.remove(key)
             && let Some(parked) = self.parked.get_mut(&signature)
@@ -229,7 +229,7 @@ impl Queue {
 
     /// Returns why pods of this shape fit nowhere, if that is known and still valid.
     #[must_use]
-    pub fn verdict(&self, signature: &Signature) -> Option<Arc<str>> {
+    pub(crate) fn verdict(&self, signature: &Signature) -> Option<Arc<str>> {
         self.parked
             .get(signature)
             .filter(|_| !self.woken.contains(signature))
@@ -237,7 +237,7 @@ impl Queue {
     }
 
     /// Parks a pod that fits nowhere, with the reason in `message`.
-    pub fn park(&mut self, pod: QueuedPod, message: Arc<str>) {
+    pub(crate) fn park(&mut self, pod: QueuedPod, message: Arc<str>) {
         let QueuedPod { record, signature } = pod;
         let parked = self.parked.entry(signature.clone()).or_insert_with(|| UnschedulablePods {
             message: message.clone(),
@@ -252,12 +252,12 @@ impl Queue {
 
     /// Wakes the parked shapes for which the predicate returns true. It is called with one pod of
     /// each.
-    pub fn wake(&mut self, may_fit: impl Fn(&Record) -> bool) {
+    pub(crate) fn wake(&mut self, may_fit: impl Fn(&Record) -> bool) {
         self.wake_if(|_, pod| may_fit(pod));
     }
 
     /// Like `wake`, but only for shapes that depend on other pods.
-    pub fn wake_related(&mut self, may_fit: impl Fn(&Record) -> bool) {
+    pub(crate) fn wake_related(&mut self, may_fit: impl Fn(&Record) -> bool) {
         self.wake_if(|signature, pod| signature.scope != Scope::All && may_fit(pod));
     }
 
@@ -307,20 +307,21 @@ impl Queue {
 
     /// Whether no pod is ready.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Returns the numbers of ready and of parked pods.
     #[must_use]
-    pub fn len(&self) -> (usize, usize) {
+    pub(crate) fn len(&self) -> (usize, usize) {
         (self.waiting.len(), self.parked_signatures.len())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{pod, spec};
+    use boss_server_fixtures::{pod, spec};
+
     use super::*;
 
     fn key(name: &str) -> Key {

@@ -4,13 +4,11 @@ use boss_dockerfile::StoredConfig;
 use boss_proto::{
     annotations::PROVIDER,
     hibernation,
-    intent::{RunState, SandboxState},
+    intent::RunState,
     snapshots::requirements,
     v1::{Container, Node, Pod, PodSnapshot},
 };
-
-/// The number of other nodes that are tried for one checkpoint. Each attempt copies it.
-const FALLBACKS_MAX: usize = 3;
+use boss_server_objects::moves::has_inherited_checkpoint;
 
 /// The memory in a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,15 +47,8 @@ impl SnapshotMemory {
     }
 }
 
-/// Whether the pod's checkpoint is one that a predecessor has written.
-pub(crate) fn has_inherited_checkpoint(pod: &Pod) -> bool {
-    hibernation::restored_from(pod).is_some()
-        && hibernation::last_move(pod).is_some()
-        && pod.status.iter().all(|status| status.runtime_ready_at.is_none())
-}
-
 /// Returns the requirements of the checkpoint that the pod has, or would write on `node`, its own.
-pub(crate) fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
+pub fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
     if hibernation::run_state(pod) == Some(RunState::Stopped) {
         return Vec::new();
     }
@@ -73,16 +64,4 @@ pub(crate) fn of_pod(pod: &Pod, node: Option<&Node>) -> Vec<String> {
     let providers = capabilities.into_iter().flat_map(|capabilities| &capabilities.providers);
     let own = providers.filter(|provider| Some(provider.name.as_str()) == name);
     own.flat_map(requirements::of_provider).cloned().collect()
-}
-
-/// Whether the pod has come from the bucket, its node cannot restore it, and another one may be
-/// tried. None of its processes has run since.
-pub(crate) fn needs_another_node(pod: &Pod) -> bool {
-    hibernation::restore_failure(pod).is_some()
-        && has_inherited_checkpoint(pod)
-        && hibernation::has_state(pod, SandboxState::Hibernated)
-        && hibernation::Location::of(pod) == hibernation::Location::Bucket
-        && hibernation::active_move(pod).is_none()
-        && hibernation::move_request(pod).is_none()
-        && hibernation::progress(pod).tried_nodes.len() <= FALLBACKS_MAX
 }

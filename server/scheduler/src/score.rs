@@ -20,12 +20,12 @@ pub struct Score {
     /// preferred affinity terms that do not hold. Users' preferences take precedence over speed.
     pub penalty: u32,
     /// Whether measured use and recent starts leave no memory for another pod.
-    pub is_short_of_memory: bool,
+    pub(crate) is_short_of_memory: bool,
     /// The node's rank by utilization and pod count, for the profiles that put those before speed.
-    pub allocation_rank: (u64, u32),
+    pub(crate) allocation_rank: (u64, u32),
     /// The expected time to ready in microseconds, rounded up to a power of two. A difference of a
     /// few per cent is noise and must not send every pod to one node.
-    pub ready_in_us: u64,
+    pub(crate) ready_in_us: u64,
     /// The resulting utilization of the node's scarcest resource, requested or measured, in thousandths.
     pub utilization: u64,
     /// The number of pods on the node.

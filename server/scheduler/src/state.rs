@@ -11,18 +11,14 @@ use std::{
 };
 
 use boss_proto::{
-    ids::NodeName,
-    key::Key,
-    kind::Kind,
-    limits::COMMAND_OPERATIONS_MAX,
-    snapshots,
-    v1::{Condition, NodeStatus, PodSpec},
+    ids::NodeName, key::Key, kind::Kind, limits::COMMAND_OPERATIONS_MAX, snapshots, v1::PodSpec,
 };
 use boss_raft::state::{
     Record, View,
     feasible::{Rejected, feasible, is_halted},
     quota::QuotaForecast,
 };
+use boss_server_objects::derived_pod;
 
 pub use self::queued::Decision;
 use super::{
@@ -145,18 +141,18 @@ impl SchedulerState {
     }
 
     /// Gives another model of the cluster the measured memory and the image lookups of this one.
-    pub(crate) fn copy_reports_to(&self, cluster: &mut Cluster) {
+    pub fn copy_reports_to(&self, cluster: &mut Cluster) {
         cluster.memory.clone_from(&self.cluster.memory);
         cluster.architectures.images.clone_from(&self.cluster.architectures.images);
     }
 
     /// Returns the images that pods have begun to wait for since the last call.
-    pub(crate) fn take_unresolved(&mut self) -> BTreeMap<ImageKey, Arc<Record>> {
+    pub fn take_unresolved(&mut self) -> BTreeMap<ImageKey, Arc<Record>> {
         std::mem::take(&mut self.unresolved)
     }
 
     /// Records the architectures of an image, or forgets them.
-    pub(crate) fn set_architectures(&mut self, key: ImageKey, found: Option<BTreeSet<String>>) {
+    pub fn set_architectures(&mut self, key: ImageKey, found: Option<BTreeSet<String>>) {
         self.queue.wake_for_image(&key.0, &key.1);
         self.cluster.architectures.images.remove(&key);
         self.cluster.architectures.images.extend(found.map(|set| (key, set)));
@@ -440,7 +436,7 @@ impl SchedulerState {
     }
 
     /// Treats a bound pod as unbound. Used only by the injected `DoubleBind` bug.
-    pub(crate) fn forget_binding(&mut self, pod: &Arc<Record>) {
+    pub fn forget_binding(&mut self, pod: &Arc<Record>) {
         self.cluster.remove_pod(&pod.key);
         self.queue.push(pod.clone());
     }
@@ -463,16 +459,10 @@ fn node_of_restore(record: &Record) -> Option<NodeName> {
             pod.status
                 .as_ref()
                 .filter(|status| !status.sandbox_uid.is_empty() && status.reason.is_empty())?;
-            let node = pod.metadata.as_ref()?.annotations.get(crate::derived_pod::PREVIOUS_NODE)?;
+            let node = pod.metadata.as_ref()?.annotations.get(derived_pod::PREVIOUS_NODE)?;
             Some(NodeName::new(node.as_str()))
         }
     })
-}
-
-/// Whether a node with this status is Ready.
-pub(crate) fn is_ready(status: Option<&NodeStatus>) -> bool {
-    let is_true = |condition: &Condition| condition.r#type == "Ready" && condition.status == "True";
-    status.is_some_and(|status| status.conditions.iter().any(is_true))
 }
 
 #[cfg(test)]

@@ -6,16 +6,12 @@ mod scale;
 
 use std::{cell::Cell, sync::Arc};
 
-use boss_proto::{
-    features::Feature,
-    ids::NodeName,
-    object::Resource,
-    v1::{self, Condition, ObjectMeta, PodSpec, Provider, ResourceList, Resources},
-};
+use boss_proto::{ids::NodeName, v1::PodSpec};
 use boss_raft::state::{
-    Record, annotations,
+    Record,
     feasible::{ResourceAmounts, feasible},
 };
+use boss_server_fixtures::{node, pod, spec};
 use proptest::prelude::*;
 
 use super::*;
@@ -25,208 +21,17 @@ thread_local! {
     pub(super) static EVALUATED: Cell<usize> = const { Cell::new(0) };
 }
 
-fn record(object: impl Into<v1::Object>) -> Arc<Record> {
-    Arc::new(Record::new(object.into()).expect("test objects have metadata"))
-}
-
-/// Builds a node from a description such as `n1 cpu=4 memory=8Gi taint=gpu label=zone:a
-/// short=DiskPressure unready cordoned latency=900 class=wasm`.
-pub(crate) fn node(text: &str) -> Arc<Record> {
-    let mut arguments = text.split_whitespace();
-    let name = arguments.next().expect("a node has a name");
-    let mut metadata = ObjectMeta { name: name.to_owned(), ..Default::default() };
-    let mut spec = v1::NodeSpec::default();
-    let mut allocatable =
-        ResourceList { cpu: "4".into(), memory: "8Gi".into(), ..Default::default() };
-    let mut ready = "True";
-    let mut images = Vec::new();
-    let mut pressures = Vec::new();
-    let mut provider = Provider {
-        name: "native".into(),
-        classes: vec!["process".into()],
-        healthy: true,
-        artifact_types: vec!["Executable".into()],
-        network_modes: vec!["host".into()],
-        isolation_levels: vec!["sharedHost".into()],
-        features: vec![Feature::PersistentVolumes.to_string(), Feature::Snapshots.to_string()],
-        ..Default::default()
-    };
-    for word in arguments {
-        match word.split_once('=').unwrap_or((word, "")) {
-            ("cpu", value) => allocatable.cpu = value.into(),
-            ("memory", value) => allocatable.memory = value.into(),
-            ("taint", key) => spec.taints.push(v1::Taint {
-                key: key.into(),
-                effect: "NoSchedule".into(),
-                ..Default::default()
-            }),
-            ("soft", key) => spec.taints.push(v1::Taint {
-                key: key.into(),
-                effect: "PreferNoSchedule".into(),
-                ..Default::default()
-            }),
-            ("label", pair) => {
-                let (key, value) = pair.split_once(':').expect("key:value");
-                metadata.labels.insert(key.into(), value.into());
-            }
-            ("latency", us) => provider.start_latency_us = us.parse().expect("a number"),
-            ("image", name) => images.push(v1::NodeImage {
-                names: vec![format!("docker.io/library/{name}")],
-                size: "100Mi".into(),
-                ..Default::default()
-            }),
-            ("bandwidth", value) => {
-                metadata.annotations.insert(pulls::BANDWIDTH_ANNOTATION.into(), value.into());
-            }
-            ("class", class) => provider.classes = vec![class.into()],
-            ("unready", _) => ready = "Unknown",
-            ("short", condition) => pressures.push(Condition {
-                r#type: condition.into(),
-                status: "True".into(),
-                ..Default::default()
-            }),
-            ("cidr", range) => {
-                spec.pod_cidrs.push(range.into());
-                provider.network_modes.push("nat".into());
-            }
-            ("cordoned", _) => spec.unschedulable = true,
-            (other, _) => panic!("unknown word {other}"),
-        }
-    }
-    let status = v1::NodeStatus {
-        allocatable: Some(allocatable),
-        runtime_capabilities: Some(v1::RuntimeCapabilities { providers: vec![provider] }),
-        conditions: [Condition {
-            r#type: "Ready".into(),
-            status: ready.into(),
-            ..Default::default()
-        }]
-        .into_iter()
-        .chain(pressures)
-        .collect(),
-        images,
-        ..Default::default()
-    };
-    record(v1::Node {
-        metadata: Some(metadata),
-        spec: Some(spec),
-        status: Some(status),
-        ..Default::default()
-    })
-}
-
-/// Builds a pod spec from a description such as `cpu=2 memory=1Gi class=wasm zone=a tolerate=gpu
-/// isolation=namespaced network=tap near=app:db apart=app:web@zone like-near=app:db
-/// like-apart=app:web spread=app:web@zone like-spread=app:web@zone`. The topology key is the host
-/// name unless a label follows `@`.
-pub(crate) fn spec(text: &str) -> PodSpec {
-    let mut spec = PodSpec::default();
-    let mut requests = ResourceList::default();
-    for word in text.split_whitespace() {
-        let (key, value) = word.split_once('=').expect("key=value");
-        match key {
-            "cpu" => requests.cpu = value.into(),
-            "memory" => requests.memory = value.into(),
-            "profile" => spec.scheduler_name = value.into(),
-            "image" => {
-                spec.containers.push(v1::Container { image: value.into(), ..Default::default() })
-            }
-            "near" | "apart" | "like-near" | "like-apart" => {
-                add_affinity(&mut spec, key, term(value))
-            }
-            "spread" | "like-spread" => {
-                let term = term(value);
-                let when = if key == "spread" { "DoNotSchedule" } else { "ScheduleAnyway" };
-                spec.topology_spread_constraints.push(v1::TopologySpreadConstraint {
-                    max_skew: 1,
-                    topology_key: term.topology_key,
-                    when_unsatisfiable: when.into(),
-                    label_selector: term.label_selector,
-                    min_domains: None,
-                });
-            }
-            "class" => spec.sandbox_class = value.into(),
-            "isolation" => spec.isolation = value.into(),
-            "network" => {
-                spec.network = Some(v1::Network { mode: value.into(), ..Default::default() })
-            }
-            "zone" => {
-                spec.node_selector.insert("zone".into(), value.into());
-            }
-            "tolerate" => spec.tolerations.push(v1::Toleration {
-                key: value.into(),
-                operator: "Exists".into(),
-                ..Default::default()
-            }),
-            other => panic!("unknown word {other}"),
-        }
-    }
-    spec.resources = Some(Resources { requests: Some(requests), limits: None });
-    spec
-}
-
-/// Builds an affinity term from a description such as `app:web@zone`.
-fn term(text: &str) -> v1::PodAffinityTerm {
-    let (label, topology_key) = text.split_once('@').unwrap_or((text, "kubernetes.io/hostname"));
-    let (key, value) = label.split_once(':').expect("key:value");
-    v1::PodAffinityTerm {
-        label_selector: Some(v1::LabelSelector {
-            match_labels: [(key.to_owned(), value.to_owned())].into(),
-            ..Default::default()
-        }),
-        topology_key: topology_key.to_owned(),
-        ..Default::default()
-    }
-}
-
-fn add_affinity(spec: &mut PodSpec, word: &str, term: v1::PodAffinityTerm) {
-    let affinity = spec.affinity.get_or_insert_default();
-    let pod_terms = match word {
-        "near" | "like-near" => affinity.pod_affinity.get_or_insert_default(),
-        _ => affinity.pod_anti_affinity.get_or_insert_default(),
-    };
-    if word.starts_with("like-") {
-        let preferred = v1::PreferredPodTerm { weight: 10, pod_affinity_term: Some(term) };
-        pod_terms.preferred.push(preferred);
-    } else {
-        pod_terms.required.push(term);
-    }
-}
-
 /// Returns a copy of the record with these labels added.
 pub(crate) fn labelled(record: &Record, labels: &[(&str, &str)]) -> Arc<Record> {
     let mut object = (*record.object).clone();
     let metadata = object.metadata_mut().expect("test objects have metadata");
     metadata.labels.extend(labels.iter().map(|(key, value)| (key.to_string(), value.to_string())));
-    self::record(object)
+    boss_server_fixtures::record(object)
 }
 
 /// Places a pod of which only the spec matters.
 fn place(cluster: &mut Cluster, spec: &PodSpec) -> Result<Placement, NoFit> {
     super::place(cluster, &pod("new", spec.clone(), "", ""))
-}
-
-pub(crate) fn pod(name: &str, mut spec: PodSpec, node_name: &str, phase: &str) -> Arc<Record> {
-    spec.node_name = node_name.into();
-    let mut metadata = ObjectMeta {
-        name: name.into(),
-        namespace: "default".into(),
-        uid: format!("uid-{name}"),
-        ..Default::default()
-    };
-    if !node_name.is_empty() {
-        metadata.annotations.insert(annotations::PROVIDER.into(), "native".into());
-    }
-    let status = v1::PodStatus { phase: phase.into(), ..Default::default() };
-    record(
-        v1::Pod {
-            metadata: Some(metadata),
-            spec: Some(spec),
-            status: Some(status),
-            ..Default::default()
-        }
-        .into_object(),
-    )
 }
 
 pub(crate) fn cluster(nodes: &str) -> Cluster {

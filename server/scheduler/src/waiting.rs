@@ -41,7 +41,7 @@ fn waiting_pods(view: &View) -> BTreeMap<&str, Vec<&Arc<Record>>> {
 }
 
 /// Returns the queued pods that their quotas would admit, and that another node could take.
-pub(crate) fn lacking_nodes(view: &View) -> Vec<Arc<Record>> {
+pub fn lacking_nodes(view: &View) -> Vec<Arc<Record>> {
     let mut quotas = QuotaForecast::new(view);
     let mut lacking = Vec::new();
     for pods in waiting_pods(view).into_values() {
@@ -59,7 +59,7 @@ pub(crate) fn lacking_nodes(view: &View) -> Vec<Arc<Record>> {
 }
 
 /// The order of the queue at one revision.
-pub(crate) struct QueueReport {
+pub struct QueueReport {
     /// Each namespace without its entries, and the ranks and keys of its waiting pods.
     namespaces: Vec<(NamespaceQueue, Vec<(Rank, Key)>)>,
     /// The reason and the message for each shape that has been listed.
@@ -67,7 +67,8 @@ pub(crate) struct QueueReport {
 }
 
 impl QueueReport {
-    pub(crate) fn new(view: &View) -> Self {
+    /// Orders the waiting pods of all namespaces.
+    pub fn new(view: &View) -> Self {
         let mut shares = Shares::default();
         view.list(Kind::Node, None).for_each(|node| shares.replace_node(None, Some(node)));
         view.list(Kind::Pod, None)
@@ -105,7 +106,7 @@ impl QueueReport {
     }
 
     /// Answers a request. `view` may be newer than the report.
-    pub(crate) fn list(
+    pub fn list(
         &mut self,
         view: &View,
         request: &ListQueueRequest,

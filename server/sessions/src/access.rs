@@ -7,17 +7,16 @@ use std::{pin::pin, sync::Arc};
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::key::Key;
 use boss_raft::state::{Record, View, rbac::Attributes};
+use boss_server_access::{
+    auth::{AccessChanges, Identity},
+    error::{Error, Refusal},
+};
+use boss_server_admission::{authorize, check_exec};
+use boss_server_registry::reads::Reads;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-
-use crate::{
-    admission::{Refusal, authorize, check_exec},
-    auth::{AccessChanges, Identity},
-    error::Error,
-    reads::Reads,
-};
 
 /// An operation on a pod.
 #[derive(Clone)]

@@ -22,26 +22,29 @@ use futures_util::{
 use ring::digest;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::sessions::Sessions;
+use crate::Sessions;
 
 /// The name under which agents are offered the bucket as a source. It is not a valid node name.
-pub(crate) const SOURCE: &str = "(bucket)";
+pub const SOURCE: &str = "(bucket)";
 /// The time in which a node must send one part.
 const PART_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
 /// A pod snapshot to copy to the bucket.
-pub(crate) struct Upload {
-    pub(crate) namespace: String,
-    pub(crate) uid: String,
-    pub(crate) content: v1::ImageContent,
+pub struct Upload {
+    /// The snapshot's namespace.
+    pub namespace: String,
+    /// The snapshot's uid.
+    pub uid: String,
+    /// Lists the blobs to copy.
+    pub content: v1::ImageContent,
     /// The Ready nodes that have it.
-    pub(crate) nodes: Vec<String>,
+    pub nodes: Vec<String>,
 }
 
 impl Upload {
     /// Stores the blobs that the namespace lacks, and then the snapshot's references. `view` must
     /// be newer than the upload's registration, or it could name objects that are being collected.
-    pub(crate) async fn run(
+    pub async fn run(
         &self,
         sessions: &Arc<Sessions>,
         bucket: &Bucket,
@@ -104,7 +107,7 @@ impl Upload {
 }
 
 /// Streams a blob of a pod snapshot. Fails at once if its first part cannot be read.
-pub(crate) async fn read_blob(
+pub async fn read_blob(
     repository: &Repository,
     data_key: &[u8; 32],
     snapshot_uid: &str,
@@ -119,7 +122,8 @@ pub(crate) async fn read_blob(
     Ok(stream::iter([Ok(first)]).chain(chunks).boxed())
 }
 
-pub(crate) fn blobs_of(content: &v1::ImageContent) -> impl Iterator<Item = &v1::StoredBlob> {
+/// Returns the blobs of all layers and files.
+pub fn blobs_of(content: &v1::ImageContent) -> impl Iterator<Item = &v1::StoredBlob> {
     content.layers.iter().chain(&content.files)
 }
 

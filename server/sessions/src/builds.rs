@@ -8,31 +8,31 @@ use std::{
     sync::Arc,
 };
 
-use boss_client::tunnel::{Frames, Refusal, frame_message};
+use boss_client::tunnel::{Frames, Refusal, Socket as PodConnection, frame_message};
 use boss_proto::{
-    builds::{Phase, TUNNEL_PATH},
+    builds::TUNNEL_PATH,
     features::Feature,
     ids::NodeName,
     key::Key,
     kind::Kind,
-    object::Resource,
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body},
 };
 use boss_raft::state::View;
+use boss_server_objects::nodes::{self, is_ready};
 use tokio::io::AsyncRead;
 
-pub(crate) use self::contexts::BuildContextsService;
+pub use self::contexts::BuildContextsService;
 use super::{
     Sessions,
-    snapshots::{CallError, is_ready},
-    tunnels::{DialError, OpenPath, PodConnection},
+    snapshots::CallError,
+    tunnels::{DialError, OpenPath},
 };
 
 impl Sessions {
     /// Sends a build RPC to an agent. The response may report a failure. Any data after it can be
     /// read from the returned connection.
-    pub(crate) async fn build_rpc(
+    pub async fn build_rpc(
         self: &Arc<Self>,
         caller: &str,
         node: &str,
@@ -91,7 +91,7 @@ async fn read_response<R: AsyncRead + Unpin>(
 
 /// Chooses a node by rendezvous hashing, so that a key keeps its node while that is available.
 /// Tainted nodes are chosen only if the selector matches no others.
-pub(crate) fn choose_node(
+pub fn choose_node(
     view: &View,
     namespace: &str,
     key: &str,
@@ -105,21 +105,10 @@ pub(crate) fn choose_node(
         let mut hasher = DefaultHasher::new();
         (namespace, key, &record.key.name).hash(&mut hasher);
         // Builds use each other's images, so they must agree on a default architecture.
-        let is_default = crate::scheduler::architectures::of_node(node) == Some("amd64");
+        let is_default = nodes::architecture(node) == Some("amd64");
         is_selected.then(|| ((is_untainted, is_default), hasher.finish(), &record.key.name))
     });
     ranked.max().map(|(_, _, name)| name.to_string())
-}
-
-/// Whether a running build of the namespace may need base images on this node. A build without a
-/// context can run on any node.
-pub(crate) fn may_run_build(view: &View, node: &str, namespace: &str) -> bool {
-    let records = view.list(Kind::Build, Some(namespace));
-    records.filter_map(|record| v1::Build::from_object(&record.object)).any(|build| {
-        let context = build.spec.as_ref().and_then(|spec| spec.context.as_ref());
-        Phase::of(build) == Phase::Running
-            && context.is_none_or(|context| context.node_name == node)
-    })
 }
 
 fn accepts_builds(node: &v1::Node) -> bool {

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::tunnel::{FRAME_BYTES_MAX, Frames, Refusal, Stream, UNKNOWN_PATH, frame_message};
+use boss_client::tunnel::{
+    FRAME_BYTES_MAX, Frames, Refusal, Stream, UNKNOWN_PATH, frame_message, quota::StreamHolder,
+};
 use boss_proto::{
     accounting::CollectUsage,
     ids::NodeName,
@@ -12,6 +14,7 @@ use boss_proto::{
     streams::Purpose,
     v1::{StreamFrame, stream_frame::Body},
 };
+use boss_server_access::error::Error;
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
@@ -24,10 +27,8 @@ use tonic::Status;
 
 use super::{
     Sessions,
-    streams::StreamHolder,
     tunnels::{CallKind, DialError, Tunnel},
 };
-use crate::error::Error;
 
 /// The messages from the node. They end without an error only if the node has finished. Dropping
 /// the stream cancels the call.

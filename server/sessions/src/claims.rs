@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use boss_client::tunnel::{Refusal, UNKNOWN_PATH};
 use boss_proto::key::Key;
+use boss_server_objects::network_policy::claims::needs_confirmation;
 use bytes::Bytes;
 
 use super::{
     Sessions,
     tunnels::{DialError, OpenPath},
 };
-use crate::network_policy::claims::needs_confirmation;
 
 impl Sessions {
     /// Waits until the pod may be used. Only a pod from a pool that a policy selects has to wait.
     ///
     /// The request to the node counts against the connections of `caller`.
-    pub(crate) async fn await_network_policies(
+    pub async fn await_network_policies(
         self: &Arc<Self>,
         pod: &Key,
         caller: &str,

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::v1::{ExecAway, ExecHangUp, ExecRequest, ExecResponse, exec_request::Body};
+use boss_server_access::error::Error;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
-
-use crate::error::Error;
 
 /// The keep time for callers that specify none.
 const KEEP_TIME_DEFAULT: Duration = Duration::from_secs(60 * 60);

@@ -7,6 +7,7 @@ use boss_proto::{
     ids::{NodeName, ServerId},
     peer::v1::{HeartbeatBatch, HeartbeatConfirmation},
 };
+use boss_server_access::error::Error;
 use futures_util::{
     Stream, StreamExt,
     stream::{self, BoxStream},
@@ -14,7 +15,6 @@ use futures_util::{
 use tonic::Status;
 
 use super::{Sessions, session::millis};
-use crate::error::Error;
 
 impl Sessions {
     /// Confirms the heartbeats that another server relays, batch by batch, for as long as this

@@ -8,18 +8,15 @@ use boss_proto::{
     v1::{self, image_content_call::Body, storage_call},
 };
 use boss_raft::{ApplyVersion, state::Outcome};
+use boss_server_access::error::Error;
+use boss_server_objects::{SYSTEM_NAMESPACE, image_indexes};
+use boss_server_registry::{
+    bucket::data_keys,
+    leader::{Leader, Write},
+};
 use futures_util::future::join_all;
 
 use super::Sessions;
-use crate::{
-    admission::SYSTEM_NAMESPACE,
-    controllers::{
-        data_keys,
-        leader::{Leader, Write},
-    },
-    error::Error,
-    image_indexes,
-};
 
 /// How often the leader repeats an update after another write to the object.
 const CONFLICTS_MAX: usize = 16;
@@ -46,7 +43,8 @@ impl Sessions {
         Ok(peer.update_image_index(update).await.map_err(|_| no_leader())?.into_inner())
     }
 
-    pub(crate) async fn update_image_index_as_leader(
+    /// Applies an update. Fails unless this server is the leader.
+    pub async fn update_image_index_as_leader(
         &self,
         update: &v1::ImageIndexUpdate,
     ) -> Result<v1::ImageIndexSpec, Error> {
@@ -100,7 +98,8 @@ impl Sessions {
         join_all(nodes.iter().cloned().map(ask)).await.into_iter().flatten().collect()
     }
 
-    pub(crate) async fn image_content_call(
+    /// Asks a node about the content of an indexed image.
+    pub async fn image_content_call(
         self: &Arc<Self>,
         node: &str,
         image: &v1::IndexedImage,

@@ -3,34 +3,34 @@
 
 use std::{future, sync::Arc, time::Duration};
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
     ids::NodeName,
     key::Key,
     kind::Kind,
     limits::EXEC_MESSAGE_BYTES_MAX,
+    object::Resource,
     streams,
     v1::{
-        self, ImageList, ImportImagesRequest, PullImageResponse, RemovedImages,
-        images_answer::Body as ResponseBody, images_refusal::Kind as RefusalKind,
+        self, ImageList, ImportImagesRequest, PodSpec, PullImageResponse, RemovedImages, Secret,
+        ServiceAccount, images_answer::Body as ResponseBody, images_refusal::Kind as RefusalKind,
         images_server::Images, images_start::Body as StartBody,
         import_images_request::Body as ImportBody,
     },
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{audit::Subject, auth::Identity, error::Error, sealing::Sealer};
+use boss_server_admission::authorize;
+use boss_server_objects::builds::DOCKER_CONFIG_KEY;
+use boss_server_registry::reads::{Consistency, Reads};
+use bytes::Bytes;
 use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Sessions, streams::StreamHolder};
-use crate::{
-    admission::authorize,
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
-};
+use super::Sessions;
 
 /// How long to wait for the first message of an import, which names the node.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -184,7 +184,7 @@ impl Images for ImagesService {
 
 impl Sessions {
     /// Makes a node pull an image without credentials, on behalf of a pool in the namespace.
-    pub(crate) async fn pull_image(
+    pub async fn pull_image(
         self: &Arc<Self>,
         node: &NodeName,
         namespace: &str,
@@ -258,4 +258,16 @@ fn into_body(response: v1::ImagesAnswer) -> Result<ResponseBody, Status> {
 
 fn unexpected_response() -> Status {
     Error::NodeRefused("the node sent an unknown response".to_owned()).into()
+}
+
+/// Returns the contents of the image pull secrets of a pod and of its service account.
+pub fn docker_configs(view: &View, sealer: &Sealer, namespace: &str, pod: &PodSpec) -> Vec<Bytes> {
+    let account = view.get(&Key::new(Kind::ServiceAccount, namespace, &*pod.service_account_name));
+    let account = account.and_then(|record| ServiceAccount::from_object(&record.object));
+    let inherited = account.into_iter().flat_map(|account| &account.image_pull_secrets);
+    let configs = pod.image_pull_secrets.iter().chain(inherited).filter_map(|reference| {
+        let record = view.get(&Key::new(Kind::Secret, namespace, &*reference.name))?;
+        sealer.open(Secret::from_object(&record.object)?).ok()?.data.remove(DOCKER_CONFIG_KEY)
+    });
+    configs.collect()
 }

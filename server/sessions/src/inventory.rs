@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
     ids::NodeName,
     recovery::InventoryItem,
@@ -10,11 +11,11 @@ use boss_proto::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
-use super::{Sessions, streams::StreamHolder};
+use super::Sessions;
 
 impl Sessions {
     /// Returns the node's inventory, or `None` if its agent is too old to have one.
-    pub(crate) async fn inventory(
+    pub async fn inventory(
         self: &Arc<Self>,
         node: &NodeName,
     ) -> Result<Option<Vec<InventoryItem>>, Status> {

@@ -1,31 +1,38 @@
-//! The sessions that agents hold with this server: node liveness, and requests to nodes. The
-//! control plane never dials a node.
+//! The sessions that agents hold with this server: node liveness, requests to nodes, and the services
+//! that relay them. The control plane never dials a node.
+//!
+//! It knows no controller and no scheduler.
+
+#![warn(missing_docs)]
 
 mod access;
-pub(crate) mod builds;
+pub mod bucket_images;
+pub mod builds;
 mod calls;
 mod claims;
 mod confirm;
+pub mod endpoints;
 mod exec_session;
 mod forward;
 mod image_indexes;
-mod images;
+pub mod images;
 mod inventory;
 pub mod liveness;
+mod network_rules;
 mod pod_calls;
 mod pods;
-pub(crate) mod profiles;
+mod profiles;
 mod records;
 mod relay;
 mod session;
-pub(crate) mod snapshots;
-pub(crate) mod storage_snapshots;
+pub mod snapshots;
+pub mod storage_snapshots;
 mod streams;
 mod table;
-pub(crate) mod tunnels;
+pub mod tunnels;
 mod usage;
 mod volumes;
-pub(crate) mod waking;
+pub mod waking;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -45,21 +52,23 @@ use boss_proto::{
     kind::Kind,
 };
 use boss_raft::{Handle, state::View};
+use boss_server_access::auth::{AccessChanges, Authenticator};
+use boss_server_registry::{bucket::Storage, reads::Reads, webhooks::Webhooks, writes::Peers};
 use tokio::sync::{Notify, mpsc};
 
-pub use self::{
-    images::ImagesService, pods::PodsService, session::NodeSessionsService, volumes::VolumesService,
-};
 use self::{
+    images::ImagesService,
     liveness::{Liveness, Timing, Verdict},
+    pods::PodsService,
     relay::Signal,
+    session::NodeSessionsService,
     table::SessionTable,
     tunnels::Tunnels,
+    volumes::VolumesService,
 };
-use crate::{
-    auth::{AccessChanges, Authenticator},
-    reads::Reads,
-    writes::Peers,
+pub use self::{
+    network_rules::NetworkRulesService,
+    profiles::{PROFILES_PATH, ProfilesService},
 };
 
 /// How long the list of unresponsive nodes is cached, per hundred nodes. Every claim from a pool
@@ -84,7 +93,7 @@ pub struct SessionsDeps {
     /// This server's id.
     pub server_id: ServerId,
     /// The bucket and the data keys.
-    pub storage: crate::bucket::Storage,
+    pub storage: Storage,
 }
 
 /// Every session of this server and, on the leader, the liveness of every node.
@@ -158,18 +167,20 @@ impl Sessions {
     pub fn pods(
         self: &Arc<Self>,
         reads: Reads,
-        webhooks: crate::webhooks::Webhooks,
+        webhooks: Webhooks,
         access_changes: AccessChanges,
         authenticator: Authenticator,
     ) -> PodsService {
         PodsService::new(Arc::clone(self), reads, webhooks, access_changes, authenticator)
     }
 
-    pub(crate) fn storage(&self) -> &crate::bucket::Storage {
+    /// Returns the bucket and the data keys.
+    pub fn storage(&self) -> &Storage {
         &self.deps.storage
     }
 
-    pub(crate) fn tasks(&self) -> &Tasks {
+    /// Returns the owner of the sessions' tasks.
+    pub fn tasks(&self) -> &Tasks {
         &self.deps.tasks
     }
 
@@ -197,7 +208,7 @@ impl Sessions {
 
     /// Returns the registered nodes that have no session or have missed several heartbeats. This
     /// happens long before they count as lost.
-    pub(crate) fn silent_nodes(&self, view: &View) -> Arc<BTreeSet<String>> {
+    pub fn silent_nodes(&self, view: &View) -> Arc<BTreeSet<String>> {
         let now = self.now();
         let mut cached = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
         let hundreds = u32::try_from(self.nodes.load(Ordering::Relaxed) / 100).unwrap_or(0);

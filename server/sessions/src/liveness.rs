@@ -6,7 +6,7 @@ use boss_proto::ids::{NodeName, ServerId};
 
 /// The grace period after a lease before the leader declares a node lost. Clocks drift, and the
 /// leader counts from receipt.
-pub const MARGIN: Duration = Duration::from_secs(2);
+pub(crate) const MARGIN: Duration = Duration::from_secs(2);
 /// If the leader has not checked for this long, it was stalled itself, and heartbeats may still be
 /// waiting in its sockets.
 const STALL_THRESHOLD: Duration = Duration::from_secs(5);
@@ -58,16 +58,16 @@ impl Timing {
 
 /// Identifies a node's session and the server that holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SessionHolder {
+pub(crate) struct SessionHolder {
     /// The server that holds the session.
-    pub server: ServerId,
+    pub(crate) server: ServerId,
     /// A random id chosen by that server.
-    pub session: u64,
+    pub(crate) session: u64,
 }
 
 /// The effect of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HeartbeatEffect {
+pub(crate) enum HeartbeatEffect {
     /// The node was already alive.
     Expected,
     /// The node was lost or unknown, so its status must be reconciled.
@@ -132,7 +132,7 @@ impl ReconnectBurst {
 
 /// The leader's liveness state. Empty while another server leads.
 #[derive(Debug, Default)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     /// The earliest start of any lease: the start of the leadership, or the end of a stall.
     since: Option<Duration>,
     last_tick: Duration,
@@ -143,23 +143,17 @@ pub struct Liveness {
 
 impl Liveness {
     /// Starts a leadership term. Every node gets a full lease from now.
-    pub fn start_term(&mut self, now: Duration) {
+    pub(crate) fn start_term(&mut self, now: Duration) {
         *self = Self { since: Some(now), last_tick: now, ..Self::default() };
     }
 
     /// Ends the leadership term.
-    pub fn end_term(&mut self) {
+    pub(crate) fn end_term(&mut self) {
         *self = Self::default();
     }
 
-    /// Whether this server leads.
-    #[must_use]
-    pub fn is_leading(&self) -> bool {
-        self.since.is_some()
-    }
-
     /// Records a heartbeat.
-    pub fn heartbeat(
+    pub(crate) fn heartbeat(
         &mut self,
         node: &NodeName,
         holder: SessionHolder,
@@ -192,7 +186,7 @@ impl Liveness {
 
     /// Records the end of a session. The lease continues, because the agent may reconnect through
     /// another server.
-    pub fn session_ended(&mut self, node: &NodeName, holder: SessionHolder) {
+    pub(crate) fn session_ended(&mut self, node: &NodeName, holder: SessionHolder) {
         if let Some(state) = self.nodes.get_mut(node)
             && state.holder == Some(holder)
         {
@@ -202,7 +196,7 @@ impl Liveness {
 
     /// Records that a server's heartbeat stream broke, so that no node is reachable through it for
     /// now.
-    pub fn server_disconnected(&mut self, server: ServerId) {
+    pub(crate) fn server_disconnected(&mut self, server: ServerId) {
         for state in self.nodes.values_mut() {
             if state.holder.is_some_and(|holder| holder.server == server) {
                 state.holder = None;
@@ -212,13 +206,13 @@ impl Liveness {
 
     /// Returns the server that holds the node's session.
     #[must_use]
-    pub fn holder(&self, node: &NodeName) -> Option<ServerId> {
+    pub(crate) fn holder(&self, node: &NodeName) -> Option<ServerId> {
         self.nodes.get(node)?.holder.map(|holder| holder.server)
     }
 
     /// Whether the node has a session and has reported recently.
     #[must_use]
-    pub fn is_reporting(&self, node: &NodeName, now: Duration) -> bool {
+    pub(crate) fn is_reporting(&self, node: &NodeName, now: Duration) -> bool {
         self.nodes.get(node).is_some_and(|state| {
             state.holder.is_some() && state.last_heartbeat + self.timing.silence_timeout() > now
         })
@@ -226,7 +220,7 @@ impl Liveness {
 
     /// Detects that the leader itself has stalled. Call it before each round of verdicts, and at
     /// least every few seconds.
-    pub fn tick(&mut self, now: Duration, timing: Timing) {
+    pub(crate) fn tick(&mut self, now: Duration, timing: Timing) {
         self.timing = timing;
         if now.saturating_sub(self.last_tick) > STALL_THRESHOLD && self.since.is_some() {
             self.since = Some(now);
@@ -235,7 +229,7 @@ impl Liveness {
     }
 
     /// Returns the current verdict on a node.
-    pub fn verdict(&mut self, node: &NodeName, now: Duration) -> Verdict {
+    pub(crate) fn verdict(&mut self, node: &NodeName, now: Duration) -> Verdict {
         let Some(since) = self.since else {
             return Verdict::Undecided { until: now + self.timing.lease() };
         };
@@ -262,7 +256,7 @@ impl Liveness {
 
     /// Forgets unregistered nodes, but only once they are silent: an agent reports before it has
     /// registered.
-    pub fn retain(&mut self, registered: impl Fn(&NodeName) -> bool, now: Duration) {
+    pub(crate) fn retain(&mut self, registered: impl Fn(&NodeName) -> bool, now: Duration) {
         let lost_after = self.timing.loss_timeout();
         self.nodes
             .retain(|name, state| state.last_heartbeat + lost_after > now || registered(name));
@@ -446,7 +440,7 @@ mod tests {
         let mut liveness = leader_liveness();
         liveness.heartbeat(&NODE.into(), holder(1, 1), secs(101));
         liveness.end_term();
-        assert!(!liveness.is_leading());
+        assert!(liveness.since.is_none());
         assert!(matches!(liveness.verdict(&NODE.into(), secs(500)), Verdict::Undecided { .. }));
     }
 }

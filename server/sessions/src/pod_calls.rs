@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{ids::NodeName, streams::Purpose, v1::Pod};
+use boss_server_access::error::Error;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
-use super::{Sessions, streams::StreamHolder};
-use crate::error::Error;
+use super::Sessions;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Bounds the memory that a faulty node can take.
@@ -15,7 +16,7 @@ const MESSAGES_MAX: usize = 128;
 
 impl Sessions {
     /// Returns the messages with which the pod's node responds; none if the pod is not bound.
-    pub(crate) async fn call_node_of<P: Purpose>(
+    pub async fn call_node_of<P: Purpose>(
         self: &Arc<Self>,
         pod: &Pod,
         caller_uid: &str,

@@ -12,7 +12,7 @@ mod webhooks;
 
 use std::{future, sync::Arc, time::Duration};
 
-use boss_client::tunnel::Target;
+use boss_client::tunnel::{Socket as PodConnection, Target, quota::StreamHolder};
 use boss_proto::{
     POD_UID_HEADER, annotations,
     ids::NodeName,
@@ -29,6 +29,16 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{Record, View, rbac::Attributes};
+use boss_server_access::{
+    audit::Subject,
+    auth::{AccessChanges, Authenticator, Identity},
+    error::{Error, status},
+};
+use boss_server_admission::{ExecUser, authorize};
+use boss_server_registry::{
+    reads::{Consistency, Reads},
+    webhooks::Webhooks,
+};
 use futures_util::{
     Stream, StreamExt,
     future::BoxFuture,
@@ -43,17 +53,8 @@ use super::{
     Sessions,
     access::{PodAccess, PodOperation, relay_until_revoked},
     exec_session::ExecSession,
-    streams::StreamHolder,
-    tunnels::{Dial, PodConnection},
+    tunnels::Dial,
     waking::{self, IfHibernated},
-};
-use crate::{
-    admission::{ExecUser, authorize},
-    audit::Subject,
-    auth::{AccessChanges, Authenticator, Identity},
-    error::{Error, status},
-    reads::{Consistency, Reads},
-    webhooks::Webhooks,
 };
 
 /// How long to wait for the first message of a stream.
@@ -385,7 +386,7 @@ impl AuthorizedPod {
     }
 }
 
-type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
+pub(crate) type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
 impl PodsService {
     async fn view(&self) -> Result<View, Error> {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_profiler::{Error as ProfilerError, Recording, SECONDS_MAX};
 use boss_proto::{
     ids::NodeName,
@@ -11,6 +12,13 @@ use boss_proto::{
     v1::{CollectProfileRequest, ProfileChunk, profiles_server::Profiles},
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::{
+    audit::Subject,
+    auth::Identity,
+    error::{Error, read},
+};
+use boss_server_admission::authorize;
+use boss_server_registry::reads::{Consistency, Reads};
 use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
@@ -18,28 +26,22 @@ use futures_util::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use super::{Sessions, streams::StreamHolder};
-use crate::{
-    admission::authorize,
-    api::permissions::PROFILES_PATH,
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{self, Consistency, Reads},
-};
+use super::Sessions;
 
 /// How long to wait for the leader to confirm that this server is up to date.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Chunks = BoxStream<'static, Result<ProfileChunk, Status>>;
+pub(crate) type Chunks = BoxStream<'static, Result<ProfileChunk, Status>>;
 
 /// The `boss.v1.Profiles` gRPC service.
 #[derive(Clone)]
-pub(crate) struct ProfilesService {
-    pub(crate) sessions: Arc<Sessions>,
-    pub(crate) reads: Reads,
+pub struct ProfilesService {
+    /// Reaches the agents.
+    pub sessions: Arc<Sessions>,
+    /// Authorizes the caller.
+    pub reads: Reads,
     /// Cancelled at shutdown, which must not wait for a profile.
-    pub(crate) stopping: CancellationToken,
+    pub stopping: CancellationToken,
 }
 
 impl ProfilesService {
@@ -73,7 +75,7 @@ impl ProfilesService {
     ) -> Result<Option<ProfileChunk>, Status> {
         let chunk = self.stopping.run_until_cancelled(chunks.next()).await;
         self.check(identity)?;
-        chunk.ok_or_else(|| Error::from(reads::Error::ShuttingDown))?.transpose()
+        chunk.ok_or_else(|| Error::from(read::Error::ShuttingDown))?.transpose()
     }
 }
 
@@ -128,3 +130,6 @@ fn to_status(error: ProfilerError) -> Status {
         ProfilerError::Busy | ProfilerError::Io(_) => Error::Precondition(error.to_string()),
     })
 }
+
+/// The path on which `get` is required to profile any server or agent.
+pub const PROFILES_PATH: &str = "/debug/pprof";

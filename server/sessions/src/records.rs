@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
     history::{ReadRecord, StoreRecords},
     ids::NodeName,
@@ -11,14 +12,14 @@ use boss_proto::{
     v1,
 };
 use boss_raft::state::View;
+use boss_server_objects::{fnv1a, nodes::is_ready};
 use futures_util::{
     StreamExt,
     future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
 
-use super::{Sessions, snapshots::is_ready, streams::StreamHolder};
-use crate::controllers::events::fnv1a;
+use super::Sessions;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of nodes that are offered a copy, one after the other.
@@ -28,7 +29,7 @@ const SEARCHED_NODES_MAX: usize = 64;
 
 impl Sessions {
     /// Copies the records of a node to another one. Returns false if there is one, but that failed.
-    pub(crate) async fn copy_records(
+    pub async fn copy_records(
         self: &Arc<Self>,
         view: &View,
         source: &str,
@@ -44,7 +45,7 @@ impl Sessions {
     }
 
     /// Returns a pod's record from its own node, or else from one that has a copy.
-    pub(crate) async fn read_record(
+    pub async fn read_record(
         self: &Arc<Self>,
         view: &View,
         caller_uid: &str,

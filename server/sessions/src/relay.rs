@@ -272,7 +272,7 @@ async fn exchange(
 
 impl Sessions {
     /// Returns the memory that nodes have reported to this leader since the last call.
-    pub(crate) fn take_memory_reports(&self) -> BTreeMap<NodeName, NodeMemory> {
+    pub fn take_memory_reports(&self) -> BTreeMap<NodeName, NodeMemory> {
         std::mem::take(&mut *self.memory_reports.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

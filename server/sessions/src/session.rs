@@ -11,6 +11,8 @@ use boss_proto::{
         node_sessions_server::NodeSessions, stream_frame, to_node,
     },
 };
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_membership::Members;
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Sessions, liveness::Timing, relay::Signal, streams::OUTBOUND_MAX, table::Session};
-use crate::{auth::Identity, error::Error, members::Members};
 
 /// How long to wait for an agent's Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

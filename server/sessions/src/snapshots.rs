@@ -5,7 +5,7 @@ mod prepare;
 
 use std::{sync::Arc, time::Duration};
 
-use boss_client::tunnel::{Frames, Refusal, frame_message};
+use boss_client::tunnel::{Frames, Refusal, Socket as PodConnection, frame_message};
 use boss_proto::{
     ids::NodeName,
     image::Reference,
@@ -17,6 +17,10 @@ use boss_proto::{
     v1::{self, pod_snapshots_server::PodSnapshots, snapshot_call::Body},
 };
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{audit::Subject, auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_objects::nodes::is_ready;
+use boss_server_registry::reads::{Consistency, Reads};
 use futures_util::{
     StreamExt, TryStreamExt,
     stream::{BoxStream, FuturesUnordered},
@@ -24,17 +28,10 @@ use futures_util::{
 use tokio_util::io::ReaderStream;
 use tonic::{Request, Response, Status};
 
-pub(crate) use self::blobs::BlobsService;
+pub use self::blobs::BlobsService;
 use super::{
     Sessions,
-    tunnels::{DialError, OpenPath, PodConnection},
-};
-use crate::{
-    admission::authorize,
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
+    tunnels::{DialError, OpenPath},
 };
 
 /// The pseudo-namespace whose connection budget snapshot traffic uses, to keep it separate from
@@ -45,7 +42,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The reason why a snapshot RPC failed.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum CallError {
+pub enum CallError {
     /// The agent did not respond. The RPC may be retried.
     #[error("{0}")]
     Unreachable(String),
@@ -66,7 +63,7 @@ impl From<CallError> for Error {
 impl Sessions {
     /// Sends a snapshot RPC to an agent. Any data after the response can be read from the returned
     /// connection, which counts against `caller`'s budget.
-    pub(crate) async fn snapshot_rpc(
+    pub async fn snapshot_rpc(
         self: &Arc<Self>,
         caller: &str,
         node: &str,
@@ -114,7 +111,7 @@ impl Sessions {
 
 /// The `boss.v1.PodSnapshots` gRPC service.
 #[derive(Clone)]
-pub(crate) struct PodSnapshotsService {
+pub struct PodSnapshotsService {
     sessions: Arc<Sessions>,
     reads: Reads,
 }
@@ -122,7 +119,7 @@ pub(crate) struct PodSnapshotsService {
 impl PodSnapshotsService {
     /// Creates the service, which reads from `reads` and reaches agents through `sessions`.
     #[must_use]
-    pub(crate) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
+    pub fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
         Self { sessions, reads }
     }
 }
@@ -211,7 +208,7 @@ impl Sessions {
         let refuse = |error: boss_bucket::Error| Error::Precondition(error.to_string());
         let repository = self.storage().bucket().map_err(refuse)?.namespace(namespace);
         let data_key = self.storage().data_key(view, namespace).map_err(Error::Precondition)?;
-        let read = crate::bucket::images::read_blob(&repository, &data_key, snapshot_uid, digest);
+        let read = crate::bucket_images::read_blob(&repository, &data_key, snapshot_uid, digest);
         let parts = read.await.map_err(refuse)?;
         let chunks = parts.map_err(move |error| Status::from(refuse(error))).map_ok(split_blob);
         Ok(chunks.try_flatten().boxed())
@@ -219,7 +216,7 @@ impl Sessions {
 
     /// Fails unless the caller may use the snapshot, and a node or the bucket has all of its files
     /// now.
-    pub(crate) async fn verify_snapshot(
+    pub async fn verify_snapshot(
         self: &Arc<Self>,
         view: &View,
         identity: &Identity,
@@ -322,10 +319,4 @@ fn ready_first(view: &View, mut nodes: Vec<String>) -> Vec<String> {
         !node.is_some_and(is_ready)
     });
     nodes
-}
-
-/// Whether the node has the Ready condition.
-pub(crate) fn is_ready(node: &v1::Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
-    conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
 }

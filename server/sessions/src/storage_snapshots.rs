@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use boss_client::tunnel::{Frames, Refusal, frame_message};
+use boss_client::tunnel::{Frames, Refusal, Socket as PodConnection, frame_message};
 use boss_proto::{
     ids::NodeName,
     storage_snapshots::{MESSAGE_BYTES_MAX, TUNNEL_PATH},
@@ -14,7 +14,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use super::{
     Sessions,
     snapshots::CallError,
-    tunnels::{DialError, OpenPath, PodConnection},
+    tunnels::{DialError, OpenPath},
 };
 
 /// The pseudo-namespace and caller whose connection budget the calls use.
@@ -23,27 +23,31 @@ const BUDGET: &str = "/storage";
 /// The reason why an operation on a snapshot failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct StorageError {
+pub struct StorageError {
     /// The reason for the snapshot's status.
-    pub(crate) reason: String,
-    pub(crate) message: String,
+    pub reason: String,
+    /// The explanation for users.
+    pub message: String,
     /// Whether the operation is repeated.
-    pub(crate) is_transient: bool,
+    pub is_transient: bool,
 }
 
 impl StorageError {
     /// The reason for a node that did not respond.
-    pub(crate) const UNREACHABLE: &str = "NodeUnreachable";
+    pub const UNREACHABLE: &str = "NodeUnreachable";
 
-    pub(crate) fn new(reason: &str, message: impl Into<String>) -> Self {
+    /// Creates an error after which the operation is not repeated.
+    pub fn new(reason: &str, message: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into(), is_transient: false }
     }
 
-    pub(crate) fn transient(reason: &str, message: impl Into<String>) -> Self {
+    /// Creates an error after which the operation is repeated.
+    pub fn transient(reason: &str, message: impl Into<String>) -> Self {
         Self { is_transient: true, ..Self::new(reason, message) }
     }
 
-    pub(crate) fn unreachable(node: &str, cause: impl std::fmt::Display) -> Self {
+    /// Creates the transient error for a node that did not respond.
+    pub fn unreachable(node: &str, cause: impl std::fmt::Display) -> Self {
         let message = format!("cannot reach node {node}: {cause}; check its agent, and try again");
         Self::transient(Self::UNREACHABLE, message)
     }
@@ -65,15 +69,16 @@ impl From<boss_bucket::Error> for StorageError {
 }
 
 /// A call in progress. Dropping it cancels the agent's work.
-pub(crate) struct StorageStream {
+pub struct StorageStream {
     node: String,
     responses: Frames<ReadHalf<PodConnection>>,
-    pub(crate) input: WriteHalf<PodConnection>,
+    /// Sends data to the agent.
+    pub input: WriteHalf<PodConnection>,
 }
 
 impl StorageStream {
     /// Waits for the agent's next response. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Result<StorageAnswer, StorageError> {
+    pub async fn next(&mut self) -> Result<StorageAnswer, StorageError> {
         let node = &self.node;
         let response = self.responses.next::<StorageAnswer>().await;
         let response = response.map_err(|error| StorageError::unreachable(node, error))?;
@@ -87,7 +92,7 @@ impl StorageStream {
 
 impl Sessions {
     /// Starts a call to an agent.
-    pub(crate) async fn open_storage_call(
+    pub async fn open_storage_call(
         self: &Arc<Self>,
         node: &str,
         snapshot_uid: &str,
@@ -117,7 +122,7 @@ impl Sessions {
     }
 
     /// Makes a call that has one response.
-    pub(crate) async fn storage_call(
+    pub async fn storage_call(
         self: &Arc<Self>,
         node: &str,
         snapshot_uid: &str,
@@ -128,7 +133,7 @@ impl Sessions {
 }
 
 /// Derives the key that agents get from a namespace's data key, which protects other data too.
-pub(crate) fn storage_key(data_key: &[u8]) -> StorageKey {
+pub fn storage_key(data_key: &[u8]) -> StorageKey {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, data_key), b"boss storage snapshots");
     StorageKey { secret: tag.as_ref().to_vec().into() }
 }

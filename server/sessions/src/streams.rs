@@ -6,13 +6,13 @@ mod dedicated;
 mod direct;
 mod table;
 
-pub(super) use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
     ids::NodeName,
     peer::v1::ForwardedStreamOpening,
     streams::{Purpose, Tunnel},
     v1::StreamStart,
 };
+use boss_server_access::error::Error;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use prost::Message;
@@ -21,7 +21,6 @@ use tonic::Status;
 use self::dedicated::ServerEndpoint;
 pub(super) use self::table::Streams;
 use super::{Sessions, calls::decode_response, table::Session};
-use crate::error::Error;
 
 /// The capacity of a session's outbound channel. Each open tunnel reserves a slot for closing it.
 pub(super) const OUTBOUND_MAX: usize = 512;

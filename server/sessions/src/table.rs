@@ -10,12 +10,12 @@ use boss_proto::{
     ids::NodeName,
     v1::{ToNode, to_node},
 };
+use boss_server_access::error::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::streams::Streams;
-use crate::error::Error;
 
 /// A session that cannot accept a message for this long counts as stuck.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,10 +14,10 @@ use std::{
 };
 
 use boss_base::tasks::OnExit;
-pub(crate) use boss_client::tunnel::Socket as PodConnection;
-use boss_client::tunnel::{Broken, Dialer, Refusal, Stream, Target};
-use boss_gateway::proxy::Socket;
+use boss_client::tunnel::{Broken, Dialer, Refusal, Socket as PodConnection, Stream, Target};
 use boss_proto::{ids::NodeName, limits::EXEC_MESSAGE_BYTES_MAX};
+use boss_proxy::Socket;
+use boss_server_access::error::Error;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::{io::DuplexStream, sync::watch};
@@ -26,7 +26,6 @@ use tonic::{Code, Status};
 
 use self::budget::{Budget, LimitReached};
 use super::{Sessions, streams::Streams};
-use crate::error::Error;
 
 /// A tunnel is closed when it has no connections and none has been opened for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,14 +46,15 @@ type Traffic = BoxFuture<'static, Result<(), Broken>>;
 
 /// A request for a connection to a pod.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Dial {
+pub struct Dial {
     /// The caller whose budget the connection counts against.
-    pub(crate) caller: String,
+    pub caller: String,
     /// The pod's namespace.
-    pub(crate) namespace: String,
+    pub namespace: String,
     /// The pod's node.
-    pub(crate) node: NodeName,
-    pub(crate) target: Target,
+    pub node: NodeName,
+    /// The pod and its port.
+    pub target: Target,
 }
 
 /// A request for a stream of any kind through a node's tunnel.
@@ -86,14 +86,17 @@ pub(super) enum CallKind {
 
 /// The reason why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DialError {
+pub enum DialError {
+    /// A connection budget is exhausted.
     #[error(transparent)]
     Limit(#[from] LimitReached),
     /// The agent is of 0.3.0, and cannot dial a connection for the tunnel.
     #[error("{}", .0.message())]
     Unsupported(Status),
+    /// The node has no session, or its tunnel failed.
     #[error("{}", .0.message())]
     Unreachable(Status),
+    /// The agent refused the connection.
     #[error(transparent)]
     Refused(#[from] Refusal),
 }
@@ -119,7 +122,7 @@ pub(super) struct Tunnel {
 
 impl Sessions {
     /// Connects to a port of a pod. The caller has been authorized.
-    pub(crate) async fn dial(self: &Arc<Self>, dial: &Dial) -> Result<PodConnection, DialError> {
+    pub async fn dial(self: &Arc<Self>, dial: &Dial) -> Result<PodConnection, DialError> {
         self.dial_path(dial, dial.target.to_string()).await
     }
 
@@ -159,34 +162,36 @@ impl Sessions {
     }
 
     /// Starts any call to a node.
-    pub(super) async fn open_in_tunnel(
-        self: &Arc<Self>,
-        node: &NodeName,
-        path: &str,
+    pub(super) fn open_in_tunnel<'a>(
+        self: &'a Arc<Self>,
+        node: &'a NodeName,
+        path: &'a str,
         head: Bytes,
         kind: CallKind,
-    ) -> Result<(Stream, Arc<Tunnel>), DialError> {
-        // Retry once: the tunnel may just have ended, and the pod has not been sent anything yet.
-        let mut may_retry = true;
-        let attempts = async {
-            loop {
-                let tunnel = self.tunnel_to(node);
-                tunnel.was_used.fetch_or(kind == CallKind::Pod, Ordering::Relaxed);
-                if kind != CallKind::Poll {
-                    tunnel.needs_direct.send_replace(true);
-                }
-                match tunnel.dialer().await?.open(path, head.clone()).await {
-                    Ok(opened) => return Ok((opened?, tunnel)),
-                    Err(broken) => {
-                        self.tunnels.forget(node, &tunnel);
-                        if !std::mem::take(&mut may_retry) {
-                            return Err(DialError::Unreachable(unavailable(&broken)));
+    ) -> BoxFuture<'a, Result<(Stream, Arc<Tunnel>), DialError>> {
+        Box::pin(async move {
+            // Retry once: the tunnel may just have ended, and the pod has not been sent anything yet.
+            let mut may_retry = true;
+            let attempts = async {
+                loop {
+                    let tunnel = self.tunnel_to(node);
+                    tunnel.was_used.fetch_or(kind == CallKind::Pod, Ordering::Relaxed);
+                    if kind != CallKind::Poll {
+                        tunnel.needs_direct.send_replace(true);
+                    }
+                    match tunnel.dialer().await?.open(path, head.clone()).await {
+                        Ok(opened) => return Ok((opened?, tunnel)),
+                        Err(broken) => {
+                            self.tunnels.forget(node, &tunnel);
+                            if !std::mem::take(&mut may_retry) {
+                                return Err(DialError::Unreachable(unavailable(&broken)));
+                            }
                         }
                     }
                 }
-            }
-        };
-        tokio::time::timeout(DIAL_TIMEOUT, attempts).await.map_err(|_| Refusal::TimedOut)?
+            };
+            tokio::time::timeout(DIAL_TIMEOUT, attempts).await.map_err(|_| Refusal::TimedOut)?
+        })
     }
 
     fn tunnel_to(self: &Arc<Self>, node: &NodeName) -> Arc<Tunnel> {

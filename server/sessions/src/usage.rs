@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
     accounting::CollectUsage,
     disk::DiskUsage,
@@ -9,11 +10,11 @@ use boss_proto::{
     streams::{self, Purpose},
     v1::{CollectUsageRequest, DiskUsageReport, PodUsage, UsageBatch, UsageRequest},
 };
+use boss_server_access::error::Error;
 use futures_util::{StreamExt, stream};
 use tonic::Status;
 
-use super::{Sessions, streams::StreamHolder};
-use crate::error::Error;
+use super::Sessions;
 
 /// CPU usage is averaged since the previous request, if that was at most this long ago.
 const WINDOW_SECONDS_MAX: u32 = 60;
@@ -24,7 +25,7 @@ const DISK_USAGE_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Sessions {
     /// Returns what the node stores, or `None` if it cannot be reached or its agent is too old.
-    pub(crate) async fn disk_usage(
+    pub async fn disk_usage(
         self: &Arc<Self>,
         node: &NodeName,
         caller_uid: String,
@@ -45,7 +46,7 @@ impl Sessions {
     }
 
     /// Returns the node's next batch for accounting. It is empty if the agent is too old to have one.
-    pub(crate) async fn collect_usage(
+    pub async fn collect_usage(
         self: &Arc<Self>,
         node: &str,
         recorded_batch_id: u64,
@@ -67,7 +68,7 @@ impl Sessions {
     }
 
     /// Returns the usage of the node's pods, or `None` if the node cannot be reached.
-    pub(crate) async fn usage(self: &Arc<Self>, node: &NodeName) -> Option<Vec<PodUsage>> {
+    pub async fn usage(self: &Arc<Self>, node: &NodeName) -> Option<Vec<PodUsage>> {
         let request = UsageRequest {
             node_name: node.to_string(),
             window_seconds_max: WINDOW_SECONDS_MAX,

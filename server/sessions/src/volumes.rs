@@ -4,6 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
     ids::NodeName,
     key::Key,
@@ -15,17 +16,13 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{audit::Subject, auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_registry::reads::{Consistency, Reads};
 use futures_util::{StreamExt, stream};
 use tonic::{Request, Response, Status};
 
-use super::{Sessions, streams::StreamHolder};
-use crate::{
-    admission::authorize,
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
-};
+use super::Sessions;
 
 /// The number of nodes that one list queries concurrently.
 const LIST_CONCURRENCY: usize = 32;

@@ -19,10 +19,12 @@ use boss_raft::{
     WatchError, WatchFilter,
     state::{Outcome, Record, Rejection, View, feasible, rbac::SERVERS_GROUP},
 };
+use boss_server_access::error::Error;
+use boss_server_objects::{derived_pod, moves};
+use futures_util::future::BoxFuture;
 use tonic::Code;
 
 use super::Sessions;
-use crate::{derived_pod, error::Error, scheduler::restore};
 
 /// The longest wait for a pod. Its memory may come from the bucket.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -35,7 +37,7 @@ const USER: &str = "system:controller:waking";
 
 /// What a caller does about a hibernated pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IfHibernated {
+pub enum IfHibernated {
     /// Wakes the pod, unless it has expired or its owner has paused it.
     Wake,
     /// Wakes any pod.
@@ -67,14 +69,14 @@ impl IfHibernated {
 }
 
 /// Returns the sandbox id of a pod that is hibernated, waking or paused for a move.
-pub(crate) fn unavailable_sandbox(view: &View, key: &Key) -> Option<String> {
+pub fn unavailable_sandbox(view: &View, key: &Key) -> Option<String> {
     let record = view.get(key)?;
     (Availability::of(record.pod()?) != Availability::Available)
         .then(|| record.stable_uid().to_owned())
 }
 
 /// Whether a hibernated pod can run again on its node. Without a node, the scheduler decides.
-pub(crate) fn fits_its_node(view: &View, record: &Record) -> bool {
+pub fn fits_its_node(view: &View, record: &Record) -> bool {
     let check = || {
         let pod = record.pod()?;
         let name = record.bound_to()?;
@@ -92,90 +94,96 @@ pub(crate) fn fits_its_node(view: &View, record: &Record) -> bool {
 
 impl Sessions {
     /// Returns once the sandbox is neither hibernated, waking nor paused for a move, or is gone.
-    pub(crate) async fn await_available(
+    pub async fn await_available(
         &self,
         key: &Key,
         sandbox_uid: &str,
         if_hibernated: IfHibernated,
     ) -> Result<(), Error> {
-        let waiting = Box::pin(self.wake_and_wait(key, sandbox_uid, if_hibernated));
+        let waiting = self.wake_and_wait(key, sandbox_uid, if_hibernated);
         tokio::time::timeout(WAIT_TIMEOUT, waiting).await.map_err(|_| {
             let seconds = WAIT_TIMEOUT.as_secs();
             Error::Precondition(format!("{key} has not woken after {seconds} s: see its events"))
         })?
     }
 
-    async fn wake_and_wait(
-        &self,
-        key: &Key,
-        sandbox_uid: &str,
+    fn wake_and_wait<'a>(
+        &'a self,
+        key: &'a Key,
+        sandbox_uid: &'a str,
         if_hibernated: IfHibernated,
-    ) -> Result<(), Error> {
-        let cannot_wake =
-            |problem: &str| Error::Precondition(format!("{key} cannot be woken: {problem}"));
-        let filter = WatchFilter {
-            namespace: Some(key.namespace.clone()),
-            name: Some(key.name.clone()),
-            ..WatchFilter::in_kind(Kind::Pod)
-        };
-        // The last move before this call asked for the wake-up. A later one is its result.
-        let mut earlier_move = None;
-        let mut fallback_deadline = None;
-        loop {
-            let view = self.deps.handle.view();
-            let record = view.get(key).filter(|record| record.stable_uid() == sandbox_uid).cloned();
-            let mut changes = self.deps.handle.watch(filter.clone(), view.revision());
-            drop(view);
-            let Some(pod) = record.as_ref().and_then(|record| record.pod()) else { return Ok(()) };
-            match Availability::of(pod) {
-                Availability::Available => return Ok(()),
-                Availability::Pending if hibernation::active_move(pod).is_some() => {
-                    fallback_deadline = None
-                }
-                Availability::Pending => {}
-                Availability::Failed(problem) if restore::needs_another_node(pod) => {
-                    let deadline = *fallback_deadline
-                        .get_or_insert_with(|| tokio::time::Instant::now() + FALLBACK_TIMEOUT);
-                    match tokio::time::timeout_at(deadline, changes.next()).await {
-                        Ok(Ok(_)) => continue,
-                        _ => return Err(cannot_wake(&problem)),
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let cannot_wake =
+                |problem: &str| Error::Precondition(format!("{key} cannot be woken: {problem}"));
+            let filter = WatchFilter {
+                namespace: Some(key.namespace.clone()),
+                name: Some(key.name.clone()),
+                ..WatchFilter::in_kind(Kind::Pod)
+            };
+            // The last move before this call asked for the wake-up. A later one is its result.
+            let mut earlier_move = None;
+            let mut fallback_deadline = None;
+            loop {
+                let view = self.deps.handle.view();
+                let record =
+                    view.get(key).filter(|record| record.stable_uid() == sandbox_uid).cloned();
+                let mut changes = self.deps.handle.watch(filter.clone(), view.revision());
+                drop(view);
+                let Some(pod) = record.as_ref().and_then(|record| record.pod()) else {
+                    return Ok(());
+                };
+                match Availability::of(pod) {
+                    Availability::Available => return Ok(()),
+                    Availability::Pending if hibernation::active_move(pod).is_some() => {
+                        fallback_deadline = None
+                    }
+                    Availability::Pending => {}
+                    Availability::Failed(problem) if moves::needs_another_node(pod) => {
+                        let deadline = *fallback_deadline
+                            .get_or_insert_with(|| tokio::time::Instant::now() + FALLBACK_TIMEOUT);
+                        match tokio::time::timeout_at(deadline, changes.next()).await {
+                            Ok(Ok(_)) => continue,
+                            _ => return Err(cannot_wake(&problem)),
+                        }
+                    }
+                    Availability::Failed(problem) => return Err(cannot_wake(&problem)),
+                    // The scheduler wakes a queued pod when its turn comes.
+                    Availability::Hibernated
+                        if if_hibernated == IfHibernated::Wake
+                            && boss_proto::queue::request(pod).is_some() => {}
+                    Availability::Hibernated
+                        if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>
+                    {
+                        let message = format!(
+                            "{SUSPENDED_REFUSAL} and hibernated: resume it with bossctl resume"
+                        );
+                        return Err(Error::InSandbox {
+                            code: Code::FailedPrecondition,
+                            reason: NOT_RUNNING,
+                            message,
+                        });
+                    }
+                    Availability::Hibernated => {
+                        let last = hibernation::last_move(pod).cloned().unwrap_or_default();
+                        let is_result =
+                            *earlier_move.get_or_insert_with(|| last.id.clone()) != last.id;
+                        if is_result && last.phase == MovePhase::Failed.as_str() {
+                            return Err(cannot_wake(&format!(
+                                "its node is full, and the move failed: {}",
+                                last.message
+                            )));
+                        }
+                        if let Some(problem) = self.request_wake(key, sandbox_uid).await? {
+                            return Err(cannot_wake(&problem));
+                        }
                     }
                 }
-                Availability::Failed(problem) => return Err(cannot_wake(&problem)),
-                // The scheduler wakes a queued pod when its turn comes.
-                Availability::Hibernated
-                    if if_hibernated == IfHibernated::Wake
-                        && boss_proto::queue::request(pod).is_some() => {}
-                Availability::Hibernated
-                    if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>
-                {
-                    let message = format!(
-                        "{SUSPENDED_REFUSAL} and hibernated: resume it with bossctl resume"
-                    );
-                    return Err(Error::InSandbox {
-                        code: Code::FailedPrecondition,
-                        reason: NOT_RUNNING,
-                        message,
-                    });
-                }
-                Availability::Hibernated => {
-                    let last = hibernation::last_move(pod).cloned().unwrap_or_default();
-                    let is_result = *earlier_move.get_or_insert_with(|| last.id.clone()) != last.id;
-                    if is_result && last.phase == MovePhase::Failed.as_str() {
-                        return Err(cannot_wake(&format!(
-                            "its node is full, and the move failed: {}",
-                            last.message
-                        )));
-                    }
-                    if let Some(problem) = self.request_wake(key, sandbox_uid).await? {
-                        return Err(cannot_wake(&problem));
-                    }
+                if let Err(WatchError::Closed) = changes.next().await {
+                    return Err(Error::Unavailable("the server is stopping".to_owned()));
                 }
             }
-            if let Err(WatchError::Closed) = changes.next().await {
-                return Err(Error::Unavailable("the server is stopping".to_owned()));
-            }
-        }
+        })
     }
 
     /// Asks the leader to wake the pod. Returns its reason if it cannot.
@@ -196,7 +204,7 @@ impl Sessions {
     }
 
     /// Wakes the pod if it is hibernated, and does not wait for it. Returns the reason if it cannot.
-    pub(crate) async fn wake_as_leader(
+    pub async fn wake_as_leader(
         &self,
         key: &Key,
         sandbox_uid: &str,

@@ -8,16 +8,15 @@ use boss_raft::state::{
     View,
     rbac::{Attributes, service_account_of},
 };
-use serde_json::json;
-
-use crate::{
-    admission::{
-        Refusal, authorize, check_credential, check_port_access, role_confirmation,
-        webhooks::Connect,
-    },
+use boss_server_access::{
     auth::{Identity, Role},
-    webhooks::Webhooks,
+    error::Refusal,
 };
+use boss_server_admission::{
+    authorize, check_credential, check_port_access, role_confirmation, webhooks::Connect,
+};
+use boss_server_registry::webhooks::Webhooks;
+use serde_json::json;
 
 pub(super) struct Access {
     /// The owner of the credential.

@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 
 use boss_base::tls::{self, Pem};
-use boss_gateway::kubernetes::proxy::is_built_in;
 use boss_proto::{
     key::Key,
     kind::Kind,
@@ -12,22 +11,10 @@ use boss_proto::{
     v1::{ApiService, ApiServiceSpec, Secret},
 };
 use boss_raft::state::View;
+use boss_server_objects::api_services::{certificate_key, delegated};
 use http::{HeaderMap, HeaderValue};
 
 use super::{ApiProxy, Destination, access::Access};
-use crate::admission::SYSTEM_NAMESPACE;
-
-/// The name of the front proxy's certificate, and of the Secret that holds it.
-pub(crate) const FRONT_PROXY: &str = "front-proxy-client";
-
-pub(crate) fn certificate_key() -> Key {
-    Key::new(Kind::Secret, SYSTEM_NAMESPACE, FRONT_PROXY)
-}
-
-/// Returns the spec of an APIService whose requests go to its Service.
-pub(crate) fn delegated(api: &ApiService) -> Option<&ApiServiceSpec> {
-    api.spec.as_ref().filter(|spec| spec.service.is_some() && !is_built_in(&spec.group))
-}
 
 pub(super) fn find<'v>(view: &'v View, name: &str) -> Option<&'v ApiServiceSpec> {
     delegated(ApiService::from_object(&view.get(&Key::cluster(Kind::ApiService, name))?.object)?)

@@ -1,19 +1,17 @@
 //! Resolves a `proxy` subresource to pods. Like an Ingress, it reaches only a pod's own address,
 //! never its loopback interface or its node. Pure.
 
-use boss_gateway::{
-    kubernetes::proxy::Port,
-    proxy::{Protocol, ingress::Backend},
-};
+use boss_gateway::kubernetes::proxy::Port;
 use boss_proto::{
     object::Resource,
     v1::{Pod, Service, ServiceBackendPort},
 };
+use boss_proxy::{Protocol, ingress::Backend};
 use boss_raft::state::View;
+use boss_server_objects::ingress::endpoints;
 use http::StatusCode;
 
 use super::{Destination, Failure};
-use crate::ingress::endpoints;
 
 pub(super) fn destination(
     view: &View,

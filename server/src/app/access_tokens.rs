@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 use boss_gateway::compat::AccessTokens;
 use boss_proto::peer::v1::SignedLink;
 use boss_raft::Handle;
+use boss_server_registry::writes::Peers;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-
-use crate::writes::Peers;
 
 /// How long to wait for a server to match a link against its tokens.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,11 +4,9 @@ use std::path::PathBuf;
 
 use boss_base::{jwt, sealing::BadKeys, tls};
 use boss_raft::StartError;
+use boss_server_access::auth::{certificate::Problem as CertificateProblem, oidc};
 
-use crate::{
-    auth::{CertificateProblem, oidc},
-    listeners::ListenError,
-};
+use crate::listeners::ListenError;
 
 /// The reason why a server cannot be built.
 #[derive(Debug, thiserror::Error)]

@@ -13,6 +13,8 @@ use boss_gateway::{
     console::{Console, IdentityProvider},
     kubernetes::{self, Host},
 };
+use boss_server_access::auth::{Authenticator, oidc::Settings};
+use boss_server_api::{DiscoveryService, Services, middleware::trace_http};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Either},
@@ -24,12 +26,7 @@ use tonic_health::pb::{
 };
 use tower::{Service, util::BoxCloneSyncService};
 
-use super::services::Services;
-use crate::{
-    api::middleware::trace_http,
-    api_proxy::ApiProxy,
-    auth::{Authenticator, oidc::Settings},
-};
+use crate::api_proxy::ApiProxy;
 
 /// The gRPC services behind authentication, flow control and audit.
 pub(super) type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
@@ -114,7 +111,7 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
 }
 
 struct LocalHost {
-    catalog: crate::api::discovery::DiscoveryService,
+    catalog: DiscoveryService,
     proxy: ApiProxy,
     authenticator: Authenticator,
     grpc: Grpc,

@@ -5,13 +5,11 @@ use boss_base::{
     jwt::{VerifyingKey, VerifyingKeys},
     tls,
 };
+use boss_server_access::auth::{Principal, Role};
+use boss_server_membership::{JoinSettings, Signer};
 
 use super::BuildError;
-use crate::{
-    auth::{Principal, Role},
-    config::Config,
-    members::{JoinSettings, Signer},
-};
+use crate::config::Config;
 
 /// Loads this server's certificate, and checks that it names this server and has not expired.
 pub(super) fn load(config: &Config, clock: &dyn Clock) -> Result<tls::Identity, BuildError> {

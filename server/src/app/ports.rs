@@ -8,6 +8,15 @@ use boss_base::{
 };
 use boss_proto::ids::{ClusterId, ServerId};
 use boss_raft::Handle;
+use boss_server_access::{
+    auth::{Principal, Role},
+    error,
+};
+use boss_server_api::{
+    AuthorizeLayer, Services,
+    middleware::{CatchUp, CurrentIncarnation},
+};
+use boss_server_registry::writes;
 use http::HeaderMap;
 use tokio::{runtime, sync::mpsc};
 use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
@@ -16,17 +25,8 @@ use tower::Layer;
 use super::{
     http_apis::{self, ContentTypeRouter, Grpc},
     http1,
-    services::Services,
 };
-use crate::{
-    api::{
-        self,
-        middleware::{AuthorizeLayer, CatchUp, CurrentIncarnation},
-    },
-    auth::{Principal, Role},
-    listeners::grpc_server,
-    writes,
-};
+use crate::listeners::grpc_server;
 
 /// Above this number of connections, new agent connections are served by a separate runtime.
 /// Thousands of concurrent agents would otherwise delay Raft heartbeats and user requests by
@@ -38,11 +38,11 @@ pub(super) fn check_peer(
     raft: &Handle,
     id: ServerId,
     headers: &HeaderMap,
-) -> Result<(), api::Error> {
+) -> Result<(), error::Error> {
     // Check the incarnation first, because a mismatch also explains why the caller is not a member.
     writes::check_incarnation(raft, headers)?;
     if raft.is_removed(id) {
-        return Err(api::Error::Forbidden(format!(
+        return Err(error::Error::Forbidden(format!(
             "server {id} has been removed from the cluster"
         )));
     }
@@ -50,7 +50,7 @@ pub(super) fn check_peer(
     // A newly started server knows no members yet. Its caller is then a server that it contacted,
     // or the leader.
     if !members.is_empty() && !members.iter().any(|member| member.id == id) {
-        return Err(api::Error::Forbidden(format!("server {id} is not a member of the cluster")));
+        return Err(error::Error::Forbidden(format!("server {id} is not a member of the cluster")));
     }
     Ok(())
 }
@@ -80,7 +80,8 @@ pub(super) fn serve_clients(
     agents_runtime: Option<runtime::Handle>,
 ) -> boss_gateway::compat::Api {
     let token = tasks.token();
-    let grpc = authorize.layer(services.for_clients(token.clone()));
+    let placement = boss_server_placement::routes(services.reads.clone(), services.clock.clone());
+    let grpc = authorize.layer(services.for_clients(placement, token.clone()));
     let http = http_apis::mount(Grpc::new(grpc.clone()), services, tasks);
     let compat = http.compat.clone();
     let service = ContentTypeRouter { grpc, http: http.clone() };

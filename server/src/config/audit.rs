@@ -7,8 +7,7 @@ use boss_base::{
     journal::Limits,
 };
 use boss_proto::kind::Kind;
-
-use crate::audit::{Level, Settings, WhenFull};
+use boss_server_access::audit::{Level, Settings, WhenFull};
 
 /// The default file size. It is small because only full files are compressed.
 const FILE_MIB_DEFAULT: u64 = 16;

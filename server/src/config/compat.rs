@@ -1,7 +1,7 @@
 //! The `[compat]` section: sandbox settings for the E2B, BoxRun and fast-sandbox APIs.
 
 use boss_base::config::{Problems, Section};
-use boss_gateway::compat::Settings;
+use boss_compat::Settings;
 
 pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Settings {
     let mut section = root.section("compat", problems);

@@ -7,10 +7,9 @@ use std::{
 };
 
 use boss_base::config::{Problems, Section};
-use boss_gateway::proxy::{Limits, Scheme, sandbox::Domain};
 use boss_proto::labels;
-
-use crate::ingress::Settings;
+use boss_proxy::{Limits, Scheme, sandbox::Domain};
+use boss_server_objects::ingress::Settings;
 
 const CLASS_NAME_DEFAULT: &str = "boss";
 

@@ -1,8 +1,7 @@
 //! Reads the `[lifecycle]` section of server.toml.
 
 use boss_base::config::{Problems, Section};
-
-use crate::lifecycle::Settings;
+use boss_server_registry::lifecycle::Settings;
 
 pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Settings {
     let mut section = root.section("lifecycle", problems);

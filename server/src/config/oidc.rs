@@ -5,8 +5,7 @@ use std::{path::Path, time::Duration};
 
 use boss_base::config::{Problems, Section};
 use boss_proto::limits::TOKEN_LIFETIME_MAX;
-
-use crate::auth::oidc::Settings;
+use boss_server_access::auth::oidc::Settings;
 
 /// The default login lifetime: one working day. Users then log in again, and the provider confirms
 /// that they still have access.

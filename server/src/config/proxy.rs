@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use boss_base::config::{Problems, Section};
-use boss_gateway::proxy::{Limits, Scheme, sandbox::Domain};
 use boss_proto::{key::Key, kind::Kind};
+use boss_proxy::{Limits, Scheme, sandbox::Domain};
 
 use super::ingress::{read_limits, read_listeners};
 use crate::proxy::Settings;

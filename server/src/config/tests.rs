@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use boss_base::journal::Limits;
+use boss_server_membership::Lifetimes;
 
 use super::*;
 
@@ -363,7 +364,7 @@ fn sealing_keys_from_the_service_manager_must_also_be_private() {
 #[test]
 fn certificate_lifetimes_are_limited_and_user_renewal_can_be_disabled() {
     let read = |line: &str| load(|text| format!("{text}\n[pki]\n{line}"), Args::default());
-    let default = crate::members::Lifetimes::default();
+    let default = Lifetimes::default();
     assert_eq!(read("").unwrap().lifetimes, default);
     assert_eq!(
         read("user_lifetime_seconds = 3600").unwrap().lifetimes.user,

@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use boss_client::proxy::{Address, PublicPorts};
-use boss_gateway::proxy::{
+use boss_proto::{annotations, key::Key};
+use boss_proxy::{
     Failure,
     sandbox::{Request, Source},
 };
-use boss_proto::{annotations, key::Key};
 use boss_raft::state::View;
-
-use crate::{
-    admission::{Refusal, check_port_access},
+use boss_server_access::{
     auth::{Authenticator, Identity},
+    error::Refusal,
 };
+use boss_server_admission::check_port_access;
 
 /// The identity under which a request is allowed.
 pub(super) enum Caller {

@@ -9,13 +9,13 @@ use std::{
 };
 
 use boss_base::clock::Clock;
-use boss_gateway::proxy::{Failure, sandbox::Request};
-
-use super::access::{Caller, Denied};
-use crate::{
+use boss_proxy::{Failure, sandbox::Request};
+use boss_server_access::{
     audit::{Audit, Call},
     auth::Identity,
 };
+
+use super::access::{Caller, Denied};
 
 const METHOD: &str = "proxy";
 /// The size limit of the deduplication set. Above it, some accesses are recorded twice in a minute.

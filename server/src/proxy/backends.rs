@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use boss_base::clock::Clock;
-use boss_gateway::proxy::{Endpoint, Failure, Protocol, ingress::Backend, sandbox::Request};
 use boss_proto::{
     hibernation::Availability,
     intent::{NetworkMode, PodPhase, RunState, SandboxClass},
@@ -12,10 +11,11 @@ use boss_proto::{
     object::Resource,
     v1::{Pod, PodSpec, Service, ServiceBackendPort},
 };
+use boss_proxy::{Endpoint, Failure, Protocol, ingress::Backend, sandbox::Request};
 use boss_raft::state::{Record, View};
+use boss_server_objects::ingress::endpoints;
 
 use super::access::Caller;
-use crate::ingress::endpoints;
 
 /// The period after its start in which a container with a closed port counts as still starting.
 const STARTING_SECONDS: i64 = 10;

@@ -20,6 +20,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{builds::Phase, kind::Kind, object::Resource, v1::Build};
 use boss_raft::state::Record;
+use boss_server_controller::{Changes, Controller, ControllerContext, Error, NextRun};
+use boss_server_objects::builds;
 use futures_util::{
     FutureExt, StreamExt,
     future::{AbortHandle, BoxFuture, abortable},
@@ -27,11 +29,6 @@ use futures_util::{
 };
 
 use self::{builder::Builder, engine::Engine};
-use super::{
-    ControllerContext,
-    driver::{Controller, Error, NextRun},
-    leader::Changes,
-};
 
 /// The maximum number of builds that run at once in a namespace. Others wait, oldest first.
 const RUNNING_PER_NAMESPACE_MAX: usize = 64;
@@ -48,7 +45,7 @@ pub(crate) struct Builds {
 
 impl Builds {
     /// Creates the controller for one leadership term.
-    pub(super) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let changes = context.leader.changes(&[Kind::Build]);
         let engine = Arc::new(Engine::new(context));
         let tasks = FuturesUnordered::new();
@@ -64,7 +61,7 @@ impl Builds {
 }
 
 impl Controller for Builds {
-    const NAME: &'static str = crate::builds::CONTROLLER;
+    const NAME: &'static str = builds::CONTROLLER;
     const REPORTS_REJECTIONS: bool = true;
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {

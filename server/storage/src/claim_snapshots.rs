@@ -15,17 +15,13 @@ use boss_proto::{
     v1::{ObjectMeta, StorageSnapshot, StorageSnapshotSpec},
 };
 use boss_raft::state::Record;
-
-pub(super) use self::{claims::restore_advice, schedule::policy_of};
-use crate::controllers::{
-    ControllerContext,
-    driver::{Controller, Error, NextRun},
-    events::{EventType, NewEvent, Recorder},
-    failures::Failures,
-    leader::{Changes, Leader, Write},
-    maintenance::node_health::reference,
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,
+    events::{EventType, NewEvent, Recorder, reference},
     was_written,
 };
+
+pub(super) use self::{claims::restore_advice, schedule::policy_of};
 
 /// The polling interval while a schedule exists or a claim waits. Nodes and pods change too often
 /// to be watched.
@@ -115,7 +111,7 @@ fn new_snapshot(
 
 impl ClaimSnapshots {
     /// Creates the controller for one leadership term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let kinds = [Kind::PersistentVolumeClaim, Kind::StorageClass, Kind::StorageSnapshot];
         Self {
             changes: context.leader.changes(&kinds),

@@ -2,7 +2,6 @@
 //! essential state is in the pods, so a new leader continues where the previous one stopped.
 
 mod plan;
-pub(crate) mod rollback;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,22 +25,23 @@ use boss_raft::{
     WatchError, Watcher,
     state::{EventKind, Outcome, Record, View},
 };
+use boss_server_access::error::Refusal;
+use boss_server_controller::{
+    Admission, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,
+    events::{EventType, NewEvent, Recorder, reference},
+    successors::transfer_dependents,
+    was_written,
+};
+use boss_server_objects::{
+    derived_pod::{self, restore_blocker},
+    scan::scan,
+    snapshots::{
+        lookup,
+        rollback::{check, requested},
+    },
+};
 
 use self::plan::{PodAction, PodState};
-use crate::{
-    controllers::{
-        ControllerContext,
-        admission::Admission,
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        failures::Failures,
-        leader::{Leader, Write},
-        maintenance::node_health::reference,
-        was_written,
-    },
-    derived_pod::restore_blocker,
-    scan::scan,
-};
 
 /// The maximum number of pods acted on in a round, so that other writes can interleave.
 const ACTIONS_MAX: usize = 256;
@@ -75,7 +75,7 @@ struct ScheduledPod {
 
 impl Lifetimes {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         Self {
             admission: Admission::new(Self::NAME, context.sealer, Arc::clone(&context.clock))
                 .with_webhooks(context.webhooks),
@@ -130,8 +130,8 @@ impl Lifetimes {
         }
         let is_reset =
             matches!(pod_action, PodAction::StopForReset | PodAction::Recreate(plan::RESET));
-        let requested = rollback::requested(record).filter(|_| is_reset);
-        let rollback = match requested.map(|name| rollback::check(view, record, name)).transpose() {
+        let requested = requested(record).filter(|_| is_reset);
+        let rollback = match requested.map(|name| check(view, record, name)).transpose() {
             Ok(snapshot) => snapshot,
             Err(problem) => {
                 self.report_rejection(record, &problem, now_ms);
@@ -168,7 +168,7 @@ impl Lifetimes {
                 let (snapshot, restore_cause) = if cause == plan::RESET {
                     (rollback, plan::RESTORE)
                 } else {
-                    (super::snapshots::lookup::latest(view, record), plan::RECOVERY)
+                    (lookup::latest(view, record), plan::RECOVERY)
                 };
                 match snapshot.and_then(|snapshot| snapshot.metadata.as_ref()) {
                     Some(snapshot) => {
@@ -204,7 +204,7 @@ impl Lifetimes {
         }
         match self.admission.create(view, plan::successor(old.pod()?, cause, now_ms).into()) {
             Ok(write) => Some(write.replace_if_unchanged(old)),
-            Err(crate::admission::Refusal::WebhookPending { retry_after_ms, .. }) => {
+            Err(Refusal::WebhookPending { retry_after_ms, .. }) => {
                 self.schedule(old, now_ms + u64::from(retry_after_ms));
                 None
             }
@@ -254,7 +254,7 @@ impl Lifetimes {
                             age_ms / 1_000
                         )
                     }
-                    None if new.pod().is_some_and(|pod| crate::derived_pod::restores_memory(pod, |key| Some(&*view.get(key)?.object))) => {
+                    None if new.pod().is_some_and(|pod| derived_pod::restores_memory(pod, |key| Some(&*view.get(key)?.object))) => {
                         "its processes and files outside persistent volumes are those of the snapshot".to_owned()
                     }
                     None => "processes and files outside persistent volumes were lost".to_owned(),
@@ -354,30 +354,8 @@ impl Controller for Lifetimes {
 }
 
 /// Builds the pod that a reset makes of `old`.
-pub(super) fn reset_successor(old: &Pod, now_ms: u64) -> Pod {
+pub(crate) fn reset_successor(old: &Pod, now_ms: u64) -> Pod {
     plan::successor(old, plan::RESET, now_ms)
-}
-
-/// If `write` recreates the pod, returns the writes that add its successor as an owner of its
-/// dependents, such as its pull secret. They must come first, or the garbage collector could delete
-/// the dependents.
-pub(super) fn transfer_dependents(
-    view: &View,
-    old: &Record,
-    write: &Write,
-) -> Vec<(Arc<Record>, Write)> {
-    let Some(new_uid) = write.created_uid() else { return Vec::new() };
-    let old_uid = old.uid();
-    let dependents = view.owners().dependents(&old_uid).filter_map(|key| view.get(key));
-    let adopt = |dependent: &Arc<Record>| {
-        let mut object = dependent.object.clone();
-        let owners = &mut object.metadata_mut()?.owner_references;
-        let mut owner = owners.iter().find(|owner| owner.uid == old_uid.as_str())?.clone();
-        (owner.uid, owner.controller) = (new_uid.to_owned(), false);
-        owners.push(owner);
-        Some((Arc::clone(dependent), Write::update(dependent, object)))
-    };
-    dependents.filter_map(adopt).collect()
 }
 
 /// Returns a snapshot that was deleted or lost after the pod's restore was requested. Replacing the

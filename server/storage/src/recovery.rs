@@ -17,21 +17,16 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     recovery::{AWAITS_RECOVERY, InventoryItem, PodRecord, Upload, VolumeRecord, awaits_recovery},
-    v1::{Node, Object, ObjectReference},
+    v1::{Object, ObjectReference},
 };
 use boss_raft::state::{Outcome, Record, View};
-use futures_util::{StreamExt, stream};
-
-use crate::{
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Changes, Leader, Write},
-        maintenance::node_health::reference,
-    },
-    sessions::{Sessions, snapshots::is_ready},
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
+    events::{EventType, NewEvent, Recorder, reference},
 };
+use boss_server_objects::nodes::{find_node, is_ready};
+use boss_server_sessions::Sessions;
+use futures_util::{StreamExt, stream};
 
 /// The polling interval while objects await recovery. Nodes change too often to be watched.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -203,17 +198,13 @@ fn warning_about(
     }
 }
 
-fn get_node<'v>(view: &'v View, name: &str) -> Option<&'v Node> {
-    view.get(&Key::cluster(Kind::Node, name))?.node()
-}
-
 fn is_waiting(record: &Record) -> bool {
     awaits_recovery(Some(record.metadata())) && !record.is_terminating()
 }
 
 impl Recovery {
     /// Creates the controller for one leadership term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         Self {
             changes: context.leader.changes(&[Kind::PersistentVolumeClaim]),
             started_ms: context.clock.unix_millis(),
@@ -269,7 +260,7 @@ impl Recovery {
             self.inventories.0.insert(node, items.unwrap_or_default());
         }
         let view = self.leader.view();
-        self.inventories.0.retain(|node, _| get_node(&view, node).is_some());
+        self.inventories.0.retain(|node, _| find_node(&view, node).is_some());
         let round = Round::new(&view, &self.inventories, self.clock.unix_millis(), self.started_ms);
         let waiting = self.waiting.iter().flatten().filter_map(|key| view.get(key));
         let (waiting_pods, waiting_claims): (Vec<_>, Vec<_>) =

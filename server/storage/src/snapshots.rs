@@ -7,9 +7,7 @@ mod chunks;
 mod copies;
 mod jobs;
 pub(crate) mod layers;
-pub(crate) mod lookup;
 mod replicate;
-pub(crate) mod stored;
 mod verify;
 
 use std::{
@@ -28,22 +26,20 @@ use boss_proto::{
     v1::{Object, PodSnapshot},
 };
 use boss_raft::state::{Record, View, feasible::is_cordoned};
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,
+    events::Recorder,
+};
+use boss_server_objects::{
+    nodes::{self, is_ready},
+    snapshots::{Placement, lookup::created_ms},
+    uses::Uses,
+};
+use boss_server_sessions::Sessions;
 
 use self::{
     copies::SnapshotNode,
     jobs::{Jobs, Progress},
-    stored::Placement,
-};
-use crate::{
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        events::Recorder,
-        failures::Failures,
-        leader::{Changes, Leader, Write},
-    },
-    sessions::{Sessions, snapshots::is_ready},
-    uses::Uses,
 };
 
 const KINDS: [Kind; 2] = [Kind::PodSnapshot, Kind::StorageSnapshot];
@@ -89,7 +85,7 @@ impl<'a> Round<'a> {
             let has_snapshots =
                 providers.any(|provider| Feature::Snapshots.is_offered_by(provider));
             let accepts_layers = has_snapshots && !is_cordoned;
-            let architecture = crate::scheduler::architectures::of_node(node).map(str::to_owned);
+            let architecture = nodes::architecture(node).map(str::to_owned);
             let is_ready = is_ready(node);
             let node = SnapshotNode { architecture, is_ready, accepts_layers, is_cordoned };
             Some((record.key.name.clone(), node))
@@ -97,7 +93,7 @@ impl<'a> Round<'a> {
         let records = KINDS.into_iter().flat_map(|kind| view.list(kind, None));
         let mut snapshots: Vec<_> =
             records.map(|record| (record, Placement::of(&record.object))).collect();
-        snapshots.sort_by_key(|(record, _)| lookup::created_ms(record));
+        snapshots.sort_by_key(|(record, _)| created_ms(record));
         Self { view, now_ms, nodes: nodes.collect(), snapshots }
     }
 
@@ -106,7 +102,7 @@ impl<'a> Round<'a> {
     }
 
     fn age_ms(&self, record: &Record) -> u64 {
-        self.now_ms.saturating_sub(lookup::created_ms(record))
+        self.now_ms.saturating_sub(created_ms(record))
     }
 
     fn has_expired(&self, record: &Record) -> bool {
@@ -119,7 +115,7 @@ impl<'a> Round<'a> {
 
 impl Snapshots {
     /// Creates the controller for one leadership term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         Self {
             changes: context.leader.changes(&KINDS),
             leader: context.leader,

@@ -25,7 +25,7 @@ use boss_proto::{
         tokens_client::TokensClient,
     },
 };
-use boss_server::api::permissions::{Access, required_access};
+use boss_server_api::permissions::{Access, required_access};
 use bytes::Bytes;
 use prost::Message;
 use serde_json::json;

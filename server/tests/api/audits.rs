@@ -14,7 +14,7 @@ use boss_proto::{
         streamed_write::Operation, tokens_client::TokensClient, txn_operation,
     },
 };
-use boss_server::audit::{Level, WhenFull};
+use boss_server_access::audit::{Level, WhenFull};
 use serde_json::Value;
 use tonic::{Code, Request, Status, Streaming};
 

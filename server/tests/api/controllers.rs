@@ -19,14 +19,16 @@ use boss_raft::{
     DialError, Handle, Member, PeerDialer,
     state::{EventKind, Outcome, Record, rbac::SERVERS_GROUP},
 };
-use boss_server::{
-    controllers,
-    scheduler::place_on_create::PlaceOnCreate,
-    sealing::Sealer,
-    sessions::{self, Sessions},
+use boss_server::controllers;
+use boss_server_access::sealing::Sealer;
+use boss_server_controller::ManagerDeps;
+use boss_server_placement::PlaceOnCreate;
+use boss_server_registry::{
+    bucket::Storage,
     webhooks::{Webhooks, WebhooksDeps},
-    writes::Peers,
+    writes::{Peers, Placer},
 };
+use boss_server_sessions::{self as sessions, Sessions};
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -40,7 +42,7 @@ const TERMINATED_PODS_MAX: usize = 12;
 struct Leader {
     handle: Handle,
     clock: Arc<ManualClock>,
-    placer: PlaceOnCreate,
+    placer: Placer,
     heartbeats_sender: mpsc::Sender<Result<HeartbeatBatch, Status>>,
     confirmations: BoxStream<'static, Result<HeartbeatConfirmation, Status>>,
     batches_sent: u64,
@@ -85,32 +87,36 @@ impl Leader {
             peers: peers.clone(),
             cluster_id: cluster_id.clone(),
             server_id: id,
-            storage: boss_server::bucket::Storage::new(
+            storage: Storage::new(
                 Sealer::load(cluster_id.clone(), None).unwrap(),
                 None,
                 &cluster_id,
             )
             .unwrap(),
         });
-        let placer = PlaceOnCreate::default();
-        controllers::start(&controllers::ControllerDeps {
-            handle: handle.clone(),
-            clock: clock.clone(),
-            tasks: tasks.clone(),
-            sessions: sessions.clone(),
-            sealer: Sealer::load(cluster_id, None).unwrap(),
-            peers,
-            place_on_create: placer.clone(),
+        let place_on_create = PlaceOnCreate::default();
+        let placer = place_on_create.placer();
+        controllers::start(controllers::ControllerDeps {
+            shared: ManagerDeps {
+                handle: handle.clone(),
+                clock: clock.clone(),
+                tasks: tasks.clone(),
+                sessions: sessions.clone(),
+                sealer: Sealer::load(cluster_id, None).unwrap(),
+                peers,
+                webhooks: Webhooks::start(WebhooksDeps {
+                    raft: handle.clone(),
+                    sessions: sessions.clone(),
+                    network: boss_base::net::Network::default(),
+                    clock: clock.clone(),
+                    tasks: tasks.clone(),
+                }),
+                placer: placer.clone(),
+            },
+            place_on_create,
             dispatcher: None,
             terminated_pods_max: TERMINATED_PODS_MAX,
             usage_interval: boss_server::config::USAGE_INTERVAL,
-            webhooks: Webhooks::start(WebhooksDeps {
-                raft: handle.clone(),
-                sessions: sessions.clone(),
-                network: boss_base::net::Network::default(),
-                clock: clock.clone(),
-                tasks: tasks.clone(),
-            }),
             authenticator: None,
             ingress: None,
         });

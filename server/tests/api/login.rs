@@ -15,7 +15,7 @@ use boss_proto::{
         tokens_client::TokensClient,
     },
 };
-use boss_server::auth::oidc::Settings;
+use boss_server_access::auth::oidc::Settings;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 

@@ -1,8 +1,8 @@
 //! Tests of writing and reading objects.
 
-use boss_proto::ids::Revision;
-use boss_proto::v1::{
-    CreateRequest, DeleteRequest, GetRequest, ListRequest, Preconditions, RequestId,
+use boss_proto::{
+    ids::Revision,
+    v1::{CreateRequest, DeleteRequest, GetRequest, ListRequest, Preconditions, RequestId},
 };
 use tonic::Code;
 

@@ -30,6 +30,7 @@ use boss_server::{
     app::{App, BuildError, Environment, RunError},
     config::{Config, Listen},
 };
+use boss_server_access::audit;
 use prost::Message;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -382,7 +383,7 @@ fn config(
         profile: ElectionProfile::Standard,
         reads: boss_raft::ReadMode::default(),
         apply_version_max: boss_raft::ApplyVersion::NEWEST,
-        audit: boss_server::audit::Settings::in_dir(server_dir.join("audit")),
+        audit: audit::Settings::in_dir(server_dir.join("audit")),
         log: boss_server::config::LogLimits::default(),
         store: boss_raft::config::Store::default(),
         disk_reserve_bytes: boss_raft::config::DISK_RESERVE_BYTES,

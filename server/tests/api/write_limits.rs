@@ -14,7 +14,7 @@ use boss_proto::{
         txn_operation::Operation,
     },
 };
-use boss_server::admission;
+use boss_server_admission as admission;
 use futures_util::future::join_all;
 use tonic::{Code, Status};
 

@@ -20,20 +20,17 @@ use boss_raft::{
     ApplyVersion,
     state::{Outcome, Record},
 };
+use boss_server_access::error::Refusal;
+use boss_server_controller::{
+    Admission, Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
+    events::{EventType, NewEvent, Recorder, reference},
+    was_written,
+};
 
 use self::{
     behavior::History,
     evaluation::{Evaluation, Input, Rescale},
     usage::Collector,
-};
-use crate::controllers::{
-    ControllerContext,
-    admission::Admission,
-    driver::{Controller, Error, NextRun},
-    events::{EventType, NewEvent, Recorder},
-    leader::{Changes, Leader, Write},
-    maintenance::node_health::reference,
-    was_written,
 };
 
 /// The interval between evaluations of one autoscaler, as in Kubernetes.
@@ -69,7 +66,7 @@ struct AutoscalerState {
 
 impl Autoscalers {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext { leader, clock, events, sealer, sessions, webhooks, .. } = context;
         Self {
             admission: Admission::new(Self::NAME, sealer, clock.clone()).with_webhooks(webhooks),
@@ -125,7 +122,7 @@ impl Autoscalers {
         };
         if let Some(Rescale { target, replicas, .. }) = evaluation.rescale.clone() {
             let refusal = match self.admission.scale(&view, &target, replicas) {
-                Err(crate::admission::Refusal::WebhookPending { .. }) => {
+                Err(Refusal::WebhookPending { .. }) => {
                     tracked.due = self.clock.monotonic() + USAGE_POLL;
                     return Ok(None);
                 }

@@ -2,14 +2,8 @@
 //! entry that creates it, as for pods created by users.
 
 use boss_raft::state::{Outcome, View};
-
-use crate::{
-    controllers::{
-        driver::Error,
-        leader::{Leader, Write},
-    },
-    scheduler::place_on_create::PlaceOnCreate,
-};
+use boss_server_controller::{Error, Leader, Write};
+use boss_server_registry::writes::Placer;
 
 /// The number of pods placed before yielding to other tasks.
 const PLACEMENT_BATCH_SIZE: usize = 32;
@@ -20,7 +14,7 @@ const POD_ENTRIES_IN_FLIGHT: usize = 4;
 /// Commits the writes, and returns one outcome for each, in order.
 pub(super) async fn commit(
     leader: &Leader,
-    placer: &PlaceOnCreate,
+    placer: &Placer,
     view: &View,
     writes: Vec<Write>,
 ) -> Result<Vec<Outcome>, Error> {

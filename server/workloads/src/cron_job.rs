@@ -6,21 +6,22 @@ use std::sync::Arc;
 use boss_proto::{
     key::Key,
     kind::Kind,
+    lifetime::unix_ms as millis,
     object::Resource,
     v1::{CronJob, CronJobSpec, CronJobStatus, Job, ObjectMeta},
 };
 use boss_raft::{ApplyVersion, state::Record};
+use boss_server_controller::{conditions::timestamp, events::reference};
+use boss_server_objects::{
+    jobs::{COMPLETE, finished_condition},
+    schedule::Schedule,
+};
 
 use super::{
-    job::{COMPLETE, finished_condition},
     ownership,
     plan::{Action, Plan, PlanInput},
-    pods::{controlled_by, created_ms, millis, name_prefix},
+    pods::{controlled_by, created_ms, name_prefix},
     reconciler::Workload,
-};
-use crate::{
-    controllers::{conditions::timestamp, maintenance::node_health::reference},
-    schedule::Schedule,
 };
 
 /// The length of the name suffix: a dash and the minutes since the Unix epoch.

@@ -21,11 +21,12 @@ use boss_raft::{
         feasible::{self, NodeUsage, Rejected, UNSCHEDULABLE_TAINT},
     },
 };
+use boss_server_objects::pods::is_active;
 
 use super::{
     failing_nodes, ownership,
     plan::{Action, Plan, PlanInput},
-    pods::{self, created_ms, is_active, template_hash},
+    pods::{self, created_ms, template_hash},
     reconciler::Workload,
     revisions::{Revisions, TEMPLATE_HASH, hash_label},
 };

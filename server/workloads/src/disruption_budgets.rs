@@ -6,16 +6,12 @@ use std::{sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::PodDisruptionBudget};
 use boss_raft::state::{Record, View, disruption::BudgetHealth};
-
-use crate::{
-    controllers::{
-        conditions::{self, DesiredCondition},
-        driver::{Controller, Error, NextRun},
-        leader::{Changes, Leader, Write},
-        was_written,
-    },
-    scan::scan,
+use boss_server_controller::{
+    Changes, Controller, Error, Leader, NextRun, Write,
+    conditions::{self, DesiredCondition},
+    was_written,
 };
+use boss_server_objects::scan::scan;
 
 /// The minimum interval between passes. Each counts the pods of every budget, so a busy cluster
 /// gets at most a few a second.

@@ -4,27 +4,21 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use boss_base::clock::Clock;
+use boss_base::{clock::Clock, metric_definitions::server::PODS_EVICTED};
 use boss_proto::{
     intent::TaintEffect,
     kind::Kind,
+    lifetime::unix_ms as millis,
     v1::{Node, Pod, PodSpec, Taint, Toleration},
 };
 use boss_raft::state::{Record, View, feasible};
-
-use super::{
-    disruption,
-    pods::{is_active, millis},
-};
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    events::{EventType, NewEvent, Recorder},
-    leader::Leader,
-    maintenance::node_health::{EVICTION_DELAYED, reference},
+use boss_server_controller::{
+    Controller, Error, Leader, NextRun, disruption,
+    events::{EventType, NewEvent, Recorder, reference},
     node_changes::{NodeChanges, conditions_of},
     was_written,
 };
-use crate::metric_definitions::PODS_EVICTED;
+use boss_server_objects::{nodes::EVICTION_DELAYED, pods::is_active};
 
 /// The taint that a pod tolerates to stay on a lost node for longer, or forever.
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";

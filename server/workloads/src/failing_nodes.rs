@@ -15,25 +15,22 @@ use boss_proto::{
     intent::{PodPhase, Pressure, TaintEffect},
     key::Key,
     kind::Kind,
+    lifetime::unix_ms as millis,
     selector::Selector,
     v1::{Node, Pod, PodSpec, Taint},
 };
-use boss_raft::state::{Record, View, feasible};
+use boss_raft::state::{
+    Record, View, feasible,
+    summary::{is_ready, ready_since_ms},
+};
+use boss_server_controller::{
+    Controller, Error, Leader, NextRun, Write,
+    events::{EventType, NewEvent, Recorder, reference},
+    was_written,
+};
+use boss_server_objects::scan::scan;
 
-use super::{
-    ownership::controller_of,
-    pods::{is_ready, millis, ready_since_ms},
-};
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Leader, Write},
-        maintenance::node_health::reference,
-        was_written,
-    },
-    scan::scan,
-};
+use super::ownership::controller_of;
 
 /// The taint of a failing node. Its value is the reason of the latest failure.
 pub(super) const TAINT: &str = "node.boss.dev/starts-fail";

@@ -6,7 +6,7 @@ mod sandbox;
 
 use std::sync::Arc;
 
-use boss_gateway::compat::fastpath::resources::Pool;
+use boss_compat::fastpath::resources::Pool;
 use boss_proto::{
     custom,
     key::Key,
@@ -15,11 +15,11 @@ use boss_proto::{
     v1::{Condition, Object, OwnerReference},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::conditions::{self, DesiredCondition};
 use serde_json::{Value, json};
 
 pub(crate) use self::{pool::FastPools, sandbox::FastSandboxes};
 use super::plan::{Action, Plan, PlanInput};
-use crate::controllers::conditions::{self, DesiredCondition};
 
 /// The annotation of a Boss pool with the generation of the SandboxPool that it was built from.
 const GENERATION: &str = "boss.dev/fastpath-generation";

@@ -11,17 +11,10 @@ use boss_raft::{
     WatchError, Watcher,
     state::{Event, EventKind, Record},
 };
+use boss_server_controller::{Controller, Error, Leader, NextRun, Timers, Write, was_written};
+use boss_server_objects::scan::scan;
 
 use self::terminated::TerminatedPods;
-use super::timers::Timers;
-use crate::{
-    controllers::{
-        driver::{Controller, Error, NextRun},
-        leader::{Leader, Write},
-        was_written,
-    },
-    scan::scan,
-};
 
 /// The maximum number of pods deleted in a round, so that other writes can interleave.
 const WRITES_MAX: usize = 256;
@@ -161,9 +154,9 @@ mod tests {
             PodSpec, PodStatus,
         },
     };
+    use boss_server_controller::conditions::timestamp;
 
     use super::*;
-    use crate::controllers::conditions::timestamp;
 
     fn pod(phase: &str, seconds: Option<u32>, ended_ms: Option<u64>, owner: &str) -> Record {
         let terminated = ended_ms.map(|at| ContainerTerminated {

@@ -2,35 +2,29 @@
 //! even while no server has a listener, so that they belong to the namespace that claimed them
 //! first.
 
+mod tls_status;
+
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
-use boss_gateway::proxy::ingress::{Claims, claim_hosts};
 use boss_proto::{
     kind::Kind,
     object::Resource,
     v1::{Condition, Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus},
 };
+use boss_proxy::ingress::{Claims, claim_hosts};
 use boss_raft::{ApplyVersion, Handle};
-
-use crate::{
-    controllers::{
-        ControllerContext,
-        conditions::{self, DesiredCondition},
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Changes, Leader, Write},
-        maintenance::node_health::reference,
-        was_written,
-    },
-    ingress::{
-        Settings,
-        certificates::Certificates,
-        describe_host_conflicts,
-        tls_status::{Problem, TlsCheck},
-    },
-    sealing::Sealer,
+use boss_server_access::sealing::Sealer;
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
+    conditions::{self, DesiredCondition},
+    events::{EventType, NewEvent, Recorder, reference},
+    was_written,
 };
+use boss_server_objects::ingress::{Settings, describe_host_conflicts};
+use boss_server_registry::tls_secrets::Certificates;
+
+use self::tls_status::{Problem, TlsCheck};
 
 /// The minimum interval between passes, each of which scans all Ingresses.
 const PASS_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,9 +50,8 @@ pub(crate) struct Ingresses {
 impl Ingresses {
     /// Creates the controller for one term.
     #[must_use]
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
-        let ControllerContext { leader, handle, clock, ingress: settings, events, sealer, .. } =
-            context;
+    pub(crate) fn new(context: ControllerContext, settings: Option<Settings>) -> Self {
+        let ControllerContext { leader, handle, clock, events, sealer, .. } = context;
         let changes = leader.changes(&[Kind::Ingress]);
         Self {
             leader,

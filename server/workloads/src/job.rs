@@ -11,10 +11,16 @@ use boss_base::bugs::{self, Bug};
 use boss_proto::{
     intent::RestartPolicy,
     kind::Kind,
+    lifetime::unix_ms as millis,
     object::Resource,
-    v1::{Condition, Job, JobSpec, JobStatus},
+    v1::{Job, JobSpec, JobStatus},
 };
 use boss_raft::{ApplyVersion, state::Record};
+use boss_server_controller::conditions::{self, DesiredCondition, timestamp};
+use boss_server_objects::{
+    jobs::{COMPLETE, FAILED, finished_condition},
+    pods::is_active,
+};
 
 pub(crate) use self::finalizer::OrphanedPods;
 pub(super) use self::template::JOB_UID;
@@ -25,10 +31,9 @@ use self::{
 use super::{
     indexes, ownership,
     plan::{Action, Plan, PlanInput},
-    pods::{self, ended_ms, is_active, millis},
+    pods::{self, ended_ms},
     reconciler::Workload,
 };
-use crate::controllers::conditions::{self, DesiredCondition, timestamp};
 
 /// The maximum number of pods that one plan creates or deletes.
 const PODS_PER_PLAN: usize = 512;
@@ -36,8 +41,6 @@ const PODS_PER_PLAN: usize = 512;
 const BACKOFF_INITIAL_MS: u64 = 1_000;
 const BACKOFF_MAX_MS: u64 = 6 * 60 * 1_000;
 
-pub(super) const COMPLETE: &str = "Complete";
-pub(super) const FAILED: &str = "Failed";
 const SUSPENDED: &str = "Suspended";
 /// The value of `managedBy` that names this controller.
 const MANAGER: &str = "kubernetes.io/job-controller";
@@ -86,14 +89,6 @@ impl Workload for Jobs {
         }
         plan
     }
-}
-
-/// Returns the Complete or Failed condition, if the Job has finished.
-pub(crate) fn finished_condition(status: Option<&JobStatus>) -> Option<&Condition> {
-    let is_final = |condition: &&Condition| {
-        condition.status == "True" && [COMPLETE, FAILED].contains(&&*condition.r#type)
-    };
-    status?.conditions.iter().find(is_final)
 }
 
 fn is_indexed(spec: &JobSpec) -> bool {

@@ -1,37 +1,34 @@
-//! The controllers for workloads and their pods.
+//! The controllers for workloads, their pods and their Services.
+//!
+//! It knows neither the scheduler nor the other controller crates.
 
-pub(crate) mod autoscaler;
-pub(crate) mod claim_snapshots;
-pub(crate) mod cron_job;
-pub(crate) mod daemon_set;
-pub(crate) mod default_accounts;
-pub(crate) mod deployment;
-pub(crate) mod disruption_budgets;
-pub(crate) mod endpoints;
-pub(crate) mod evictions;
-pub(crate) mod failing_nodes;
-pub(crate) mod fast_sandbox;
-pub(crate) mod finished_pods;
-pub(crate) mod ingresses;
-pub(crate) mod job;
-pub(crate) mod lifetimes;
-pub(crate) mod lost_pods;
-pub(crate) mod moves;
-pub(crate) mod network_policies;
-pub(crate) mod pool_images;
-pub(crate) mod reconciler;
-pub(crate) mod recovery;
-pub(crate) mod replica_set;
-pub(crate) mod sandbox_pool;
-pub(crate) mod scheduling;
-pub(crate) mod service;
-pub(crate) mod snapshots;
-pub(crate) mod stateful_set;
-pub(crate) mod volume_claims;
-pub(crate) mod warm_images;
+#![warn(missing_docs)]
+
+mod autoscaler;
+mod cron_job;
+mod daemon_set;
+mod default_accounts;
+mod deployment;
+mod disruption_budgets;
+mod endpoints;
+mod evictions;
+mod failing_nodes;
+mod fast_sandbox;
+mod finished_pods;
+mod ingresses;
+mod job;
+mod lost_pods;
+mod network_policies;
+mod pool_images;
+mod reconciler;
+mod replica_set;
+mod sandbox_pool;
+mod service;
+mod stateful_set;
+mod volume_claims;
+mod warm_images;
 
 mod commit;
-mod disruption;
 mod indexes;
 mod ownership;
 mod pacing;
@@ -41,5 +38,62 @@ mod popular_images;
 mod revisions;
 #[cfg(test)]
 mod testing;
-mod timers;
 mod worklist;
+
+use boss_server_controller::Manager;
+use boss_server_objects::ingress::Settings;
+
+use self::{
+    autoscaler::Autoscalers,
+    cron_job::CronJobs,
+    daemon_set::DaemonSets,
+    default_accounts::DefaultAccounts,
+    deployment::Deployments,
+    disruption_budgets::DisruptionBudgets,
+    endpoints::ServiceEndpoints,
+    evictions::Evictions,
+    failing_nodes::FailingNodes,
+    fast_sandbox::{FastPools, FastSandboxes},
+    finished_pods::FinishedPods,
+    ingresses::Ingresses,
+    job::{Jobs, OrphanedPods},
+    lost_pods::LostPods,
+    network_policies::NetworkPolicies,
+    pool_images::PoolImages,
+    reconciler::Reconciler,
+    replica_set::ReplicaSets,
+    sandbox_pool::SandboxPools,
+    service::Services,
+    stateful_set::StatefulSets,
+    volume_claims::VolumeClaims,
+};
+
+/// Starts the controllers of this crate. At most `terminated_pods_max` terminated pods are kept,
+/// unless it is 0.
+pub fn start(manager: &Manager, terminated_pods_max: usize, ingress: Option<Settings>) {
+    manager.spawn(|context| LostPods::new(context.leader, context.clock, context.events));
+    manager.spawn(Reconciler::<ReplicaSets>::new);
+    manager.spawn(Reconciler::<Deployments>::new);
+    manager.spawn(Reconciler::<Jobs>::new);
+    manager.spawn(Reconciler::<OrphanedPods>::new);
+    manager.spawn(Reconciler::<DaemonSets>::new);
+    manager.spawn(Reconciler::<CronJobs>::new);
+    manager.spawn(Reconciler::<StatefulSets>::new);
+    manager.spawn(Reconciler::<SandboxPools>::new);
+    manager.spawn(Reconciler::<FastPools>::new);
+    manager.spawn(Reconciler::<FastSandboxes>::new);
+    manager.spawn(PoolImages::new);
+    manager.spawn(Reconciler::<VolumeClaims>::new);
+    manager.spawn(Reconciler::<Services>::new);
+    manager.spawn(Reconciler::<ServiceEndpoints>::new);
+    manager.spawn(move |context| Ingresses::new(context, ingress.clone()));
+    manager.spawn(Reconciler::<NetworkPolicies>::new);
+    manager.spawn(Autoscalers::new);
+    manager.spawn(Reconciler::<DefaultAccounts>::new);
+    manager.spawn(|context| DisruptionBudgets::new(context.leader, context.clock));
+    manager.spawn(|context| Evictions::new(context.leader, context.clock, context.events));
+    manager.spawn(|context| FailingNodes::new(context.leader, context.clock, context.events));
+    manager.spawn(move |context| {
+        FinishedPods::new(context.leader, context.clock, terminated_pods_max)
+    });
+}

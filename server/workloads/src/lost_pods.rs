@@ -13,17 +13,13 @@ use boss_proto::{
     v1::Pod,
 };
 use boss_raft::state::{Record, View};
-
-use super::disruption;
-use crate::controllers::{
-    conditions,
-    driver::{Controller, Error, NextRun},
-    events::{EventType, NewEvent, Recorder},
-    leader::{Leader, Write},
-    maintenance::node_health::{EVICTION_DELAYED, reference},
+use boss_server_controller::{
+    Controller, Error, Leader, NextRun, Write, conditions, disruption,
+    events::{EventType, NewEvent, Recorder, reference},
     node_changes::{NodeChanges, conditions_of},
     was_written,
 };
+use boss_server_objects::nodes::EVICTION_DELAYED;
 
 /// The delay before retrying a write that conflicted with another write to the pod.
 const CONFLICT_BACKOFF: Duration = Duration::from_secs(1);

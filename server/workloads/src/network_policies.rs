@@ -8,14 +8,12 @@ use boss_proto::{
     v1::{NetworkPolicy, NetworkPolicySpec},
 };
 use boss_raft::state::{Event, EventKind, Record, View, feasible::selects};
+use boss_server_controller::conditions::{self, DesiredCondition};
+use boss_server_objects::network_policy::{has_own_network, ignores_policies};
 
 use super::{
     plan::{Action, Plan, PlanInput},
     reconciler::Workload,
-};
-use crate::{
-    controllers::conditions::{self, DesiredCondition},
-    network_policy::{has_own_network, ignores_policies},
 };
 
 /// Maintains the `Enforced` condition.

@@ -3,14 +3,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-pub(super) use boss_proto::lifetime::unix_ms as millis;
 use boss_proto::{
     intent::PodPhase,
+    lifetime::unix_ms as millis,
     limits::NAME_LEN_MAX,
     v1::{ObjectMeta, OwnerReference, Pod, PodTemplateSpec},
     wire::Wire,
 };
-pub(super) use boss_raft::state::summary::{is_ready, ready_since_ms};
 use boss_raft::state::{Digest, Record};
 
 /// The minimum ready time of a pod without a readiness probe. Most broken programs exit sooner.
@@ -21,11 +20,6 @@ const RESTARTED_MIN_READY_MS: u64 = 10_000;
 const SUFFIX_LEN: usize = 5;
 /// The length of the result of [`template_hash`].
 pub(super) const HASH_LEN: usize = 10;
-
-/// Whether the pod is neither in a terminal phase nor terminating.
-pub(super) fn is_active(record: &Record) -> bool {
-    record.is_pod_matching(|pod| !pod.is_terminating && !pod.phase.is_terminal())
-}
 
 /// Returns the time at which the pod becomes available: 0 for immediately, `None` while it is not
 /// ready.
@@ -148,9 +142,9 @@ mod tests {
         object::Resource,
         v1::{Condition, PodSpec, PodStatus},
     };
+    use boss_server_controller::conditions::timestamp;
 
     use super::*;
-    use crate::controllers::conditions::timestamp;
 
     fn pod(name: &str, node: &str, phase: &str, created_s: u64) -> Arc<Record> {
         let metadata = ObjectMeta {

@@ -12,19 +12,14 @@ use boss_proto::{
     v1::{Node, PodSpec, SandboxPool},
 };
 use boss_raft::state::{Record, View, feasible};
+use boss_server_controller::{
+    Changes, Controller, ControllerContext, Error, Leader, NextRun,
+    events::{EventType, NewEvent, Recorder, reference},
+};
+use boss_server_sessions::Sessions;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 
 use super::warm_images::WarmImages;
-use crate::{
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Changes, Leader},
-        maintenance::node_health::reference,
-    },
-    sessions::Sessions,
-};
 
 /// The minimum interval between passes, each of which checks every node for every pool.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +57,7 @@ pub(crate) struct PoolImages {
 impl PoolImages {
     /// Creates the controller for one leadership term.
     #[must_use]
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext { leader, sessions, events, .. } = context;
         Self {
             changes: leader.changes(&[Kind::SandboxPool, Kind::Namespace]),

@@ -77,10 +77,10 @@ impl PopularImages {
 
 #[cfg(test)]
 mod tests {
+    use boss_server_fixtures::spec;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::scheduler::tests::spec;
 
     fn names(images: &PopularImages, now: Duration) -> Vec<&str> {
         images.ranked(now).map(|(name, _)| name.trim_start_matches("docker.io/library/")).collect()

@@ -6,12 +6,20 @@ mod round;
 
 use std::{collections::BTreeMap, marker::PhantomData, sync::Arc, time::Duration};
 
-use boss_base::clock::Clock;
+use boss_base::{clock::Clock, metric_definitions::server as metric};
 use boss_proto::{key::Key, kind::Kind};
 use boss_raft::{
     WatchError, Watcher,
     state::{Event, EventKind, Outcome, Record, Rejection, View},
 };
+use boss_server_access::error::Refusal;
+use boss_server_controller::{
+    Admission, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,
+    backpressure::{Backpressure, POLL_INTERVAL},
+    events::{EventType, NewEvent, Recorder, reference},
+};
+use boss_server_objects::scan::scan;
+use boss_server_registry::writes::Placer;
 
 use super::{
     commit,
@@ -19,22 +27,6 @@ use super::{
     pacing::Pacing,
     plan::{Action, Plan, PlanInput, RejectedWrite, Step, display_name},
     worklist::Worklist,
-};
-use crate::{
-    admission::Refusal,
-    controllers::{
-        ControllerContext,
-        admission::Admission,
-        backpressure::{Backpressure, POLL_INTERVAL},
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        failures::Failures,
-        leader::{Leader, Write},
-        maintenance::node_health::reference,
-    },
-    metric_definitions as metric,
-    scan::scan,
-    scheduler::place_on_create::PlaceOnCreate,
 };
 
 /// The number of writes admitted before the task yields. Admitting a thousand pods at once would
@@ -90,7 +82,7 @@ pub(crate) trait Workload: Send + 'static {
 pub(crate) struct Reconciler<W: Workload> {
     leader: Leader,
     admission: Admission,
-    place_on_create: PlaceOnCreate,
+    placer: Placer,
     clock: Arc<dyn Clock>,
     events: Recorder,
     failures: Failures,
@@ -122,14 +114,14 @@ struct PendingWrite {
 impl<W: Workload> Reconciler<W> {
     /// Creates the reconciler for one leadership term.
     #[must_use]
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext {
             leader,
             clock,
             events,
             failures,
             sealer,
-            place_on_create,
+            placer,
             backpressure,
             webhooks,
             ..
@@ -138,7 +130,7 @@ impl<W: Workload> Reconciler<W> {
         let mut reconciler = Self {
             leader,
             admission,
-            place_on_create,
+            placer,
             clock,
             events,
             failures,
@@ -423,7 +415,7 @@ impl<W: Workload> Controller for Reconciler<W> {
             let elapsed = self.clock.monotonic().saturating_sub(started);
             self.throttle = self.throttle.max(elapsed * THROTTLE_FACTOR).min(THROTTLE_MAX);
         }
-        let outcomes = commit::commit(&self.leader, &self.place_on_create, &view, writes).await;
+        let outcomes = commit::commit(&self.leader, &self.placer, &view, writes).await;
         self.is_outcome_unknown = outcomes.is_err();
         let outcomes = outcomes?;
         for (write, outcome) in pending.into_iter().zip(&outcomes) {

@@ -10,15 +10,16 @@ use boss_proto::{
     v1::{ReplicaSet, ReplicaSetSpec, ReplicaSetStatus},
 };
 use boss_raft::state::{Event, EventKind, Record, View};
+use boss_server_controller::conditions::{self, DesiredCondition};
+use boss_server_objects::pods::is_active;
 
 use super::{
     ownership,
     pacing::PODS_PER_PLAN_MAX,
     plan::{Action, Plan, PlanInput},
-    pods::{self, created_ms, is_active},
+    pods::{self, created_ms},
     reconciler::Workload,
 };
-use crate::controllers::conditions::{self, DesiredCondition};
 
 /// The maximum number of pods that one plan prunes, or creates or deletes for a pool, so that other
 /// writes can interleave.

@@ -12,16 +12,15 @@ use boss_proto::{
     v1::{SandboxPool, SandboxPoolSpec, SandboxPoolStatus},
 };
 use boss_raft::state::{Event, Record, View, pools};
+use boss_server_admission::pools::{CONTROLLER, is_policy_params, template_hash, warm_pod};
+use boss_server_controller::conditions::{self, DesiredCondition};
+use boss_server_objects::pods::is_active;
 
 use super::{
     plan::{Action, Plan, PlanInput},
-    pods::{self, is_active},
+    pods,
     reconciler::Workload,
     replica_set::{PODS_PER_PLAN, REPLICA_FAILURE, backoff_until, prune_terminated},
-};
-use crate::{
-    admission::pools::{CONTROLLER, is_policy_params, template_hash, warm_pod},
-    controllers::conditions::{self, DesiredCondition},
 };
 
 /// The SandboxPool controller.

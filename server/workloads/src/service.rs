@@ -19,16 +19,13 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{Event, EventKind, PodSummary, Record, View};
+use boss_server_controller::conditions::{self, DesiredCondition};
+use boss_server_objects::{nodes::pod_cidrs, pods::is_active};
 use prost::Message;
 
 use super::{
     plan::{Action, Plan, PlanInput},
-    pods::is_active,
     reconciler::Workload,
-};
-use crate::controllers::{
-    conditions::{self, DesiredCondition},
-    maintenance::pod_addresses::pod_cidrs,
 };
 
 /// The size limit of a service's endpoints, which leaves room for the rest of the object. It allows

@@ -24,17 +24,18 @@ use boss_raft::{
     ApplyVersion,
     state::{Event, Record, View},
 };
+use boss_server_controller::conditions::{self, DesiredCondition};
+use boss_server_objects::pods::is_active;
 
 use self::order::{Health, Policy, Revision, Step};
 use super::{
     indexes, ownership,
     plan::{Action, Plan, PlanInput},
-    pods::{self, created_ms, is_active, ordinal_of, template_hash},
+    pods::{self, created_ms, ordinal_of, template_hash},
     reconciler::Workload,
     replica_set::REPLICA_FAILURE,
     revisions::{Revisions, TEMPLATE_HASH, hash_label},
 };
-use crate::controllers::conditions::{self, DesiredCondition};
 
 /// The label with which services and users select a single pod.
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";

@@ -69,9 +69,9 @@ impl Workload for VolumeClaims {
 #[cfg(test)]
 mod tests {
     use boss_proto::v1::{Node, PersistentVolumeClaim, StorageClass};
+    use boss_server_controller::Write;
 
     use super::super::testing::TestCluster;
-    use crate::controllers::leader::Write;
 
     #[test]
     fn retain_applies_whichever_of_class_and_claim_comes_first_and_outlasts_the_class() {

@@ -12,19 +12,10 @@ use boss_raft::{
     Watcher,
     state::{Record, View},
 };
+use boss_server_controller::Leader;
+use boss_server_objects::warm_images::{ANNOTATION, parse_count};
 
 use super::popular_images::PopularImages;
-use crate::controllers::leader::Leader;
-
-/// The Namespace annotation with the number of images to pre-pull.
-pub(crate) const ANNOTATION: &str = "boss.dev/warm-images";
-/// The limit for [`ANNOTATION`].
-pub(crate) const COUNT_MAX: usize = 16;
-
-/// Parses a value of [`ANNOTATION`].
-pub(crate) fn parse_count(text: &str) -> Option<usize> {
-    text.parse::<usize>().ok().filter(|count| *count <= COUNT_MAX)
-}
 
 /// The image use of the namespaces that opt in.
 #[derive(Default)]

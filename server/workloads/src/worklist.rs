@@ -4,8 +4,7 @@
 use std::collections::{HashSet, VecDeque};
 
 use boss_proto::key::Key;
-
-use super::timers::Timers;
+use boss_server_controller::Timers;
 
 /// A FIFO queue of objects to reconcile, without duplicates.
 #[derive(Debug, Default)]

@@ -12,8 +12,11 @@ use pbjson_types::Timestamp;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::pod::{self, AGENT_POOL, Description, NAME, NAME_LABEL, RESET};
-use crate::compat::{Settings, pods};
+use crate::{
+    Settings,
+    fastpath::{AGENT_POOL, Description, NAME, NAME_LABEL, RESET, info},
+    pods,
+};
 
 /// The label by which fast-sandbox's users find the pods of a pool.
 const POOL_LABEL: &str = "fast-sandbox.io/pool";
@@ -152,7 +155,7 @@ impl Sandbox {
 /// Returns the status of the Sandbox that has this pod.
 #[must_use]
 pub fn status_of(pod: &v1::Pod) -> Value {
-    let info = pod::info(pod);
+    let info = info(pod);
     let metadata = pod.metadata.clone().unwrap_or_default();
     json!({
         "phase": info.phase, "assignedPod": metadata.name, "nodeName": info.agent_pod,

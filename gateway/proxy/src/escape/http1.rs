@@ -6,7 +6,7 @@
 use bytes::BytesMut;
 
 use super::{ParseProgress, escape};
-use crate::proxy::{headers::may_upgrade_to, listener::HEADER_BYTES_MAX};
+use crate::{headers::may_upgrade_to, listener::HEADER_BYTES_MAX};
 
 const HTTP2_PREFACE_LINE: &[u8] = b"PRI * HTTP/2.0\r\n";
 

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{ParseProgress, hpack::Transcoder};
-use crate::proxy::listener::HEADER_BYTES_MAX;
+use crate::listener::HEADER_BYTES_MAX;
 
 /// The length of the connection preface after its first line.
 pub(super) const PREFACE_REST_BYTES: u64 = 8;

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use boss_proto::v1::Ingress;
 
-use crate::proxy::target::normalize_host;
+use crate::target::normalize_host;
 
 /// The catch-all host, claimed by a rule without a host or by a default backend. Matches every
 /// otherwise unclaimed host.

@@ -12,7 +12,7 @@ use boss_proto::{
 };
 
 use super::hosts::{self, ANY_HOST, claim_hosts};
-use crate::proxy::{
+use crate::{
     Failure, Target,
     target::{decode_path, normalize_host},
 };

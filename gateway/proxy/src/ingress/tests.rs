@@ -4,7 +4,7 @@ use boss_proto::{manifest, object::Resource, v1::Ingress};
 use proptest::{prelude::*, test_runner::RngSeed};
 
 use super::*;
-use crate::proxy::{Failure, Target};
+use crate::{Failure, Target};
 
 fn backend(service: &str) -> String {
     format!("{{service: {{name: {service}, port: {{number: 80}}}}}}")

@@ -6,7 +6,7 @@ use boss_base::tls::{self, Identity};
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use crate::proxy::Socket;
+use crate::Socket;
 
 /// The certificates that a server may present.
 #[derive(Debug, Clone, Copy)]

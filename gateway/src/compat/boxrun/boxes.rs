@@ -6,6 +6,7 @@ use boss_client::{
     Error as ApiError, Sandbox,
     sandbox::{Error, StartOptions},
 };
+use boss_compat::pods::{API_LABEL, derived_name};
 use boss_proto::{
     lifetime::unix_ms,
     quantity::{Bytes, MilliCpu},
@@ -25,7 +26,7 @@ use super::{
 use crate::compat::{
     Api,
     credential::Caller,
-    pods::{self, API_LABEL, PodGuard},
+    pods::{self, PodGuard},
 };
 
 /// The output limit of `run`, which buffers both streams in memory.
@@ -128,7 +129,7 @@ impl Boxes<'_> {
                 return Ok(pod);
             }
         }
-        let named = self.get(&pods::derived_name(pod::PREFIX, text)).await?;
+        let named = self.get(&derived_name(pod::PREFIX, text)).await?;
         named.ok_or_else(|| Problem::new("BOX_NOT_FOUND", format!("box {text} not found")))
     }
 

@@ -8,6 +8,7 @@ use boss_client::{
     Sandbox,
     sandbox::{Command, CommandOptions},
 };
+use boss_compat::pods;
 use boss_proto::{
     commands::is_process_id,
     v1::{self, command::State},
@@ -16,7 +17,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{pod::check_workdir, problem::Problem};
-use crate::compat::pods;
 
 const PREFIX: &str = "exec_";
 const SIGKILL: u32 = 9;

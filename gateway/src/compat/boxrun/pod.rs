@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 
 use boss_client::sandbox::Failure;
+use boss_compat::{
+    Settings,
+    pods::{API_LABEL, PodParams, derived_name, new_pod, rfc3339, variables},
+};
 use boss_proto::{
     containers::default_status,
     intent::{NetworkMode, PodPhase},
@@ -13,10 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::API;
-use crate::compat::{
-    Settings,
-    pods::{self, API_LABEL, PodParams},
-};
+use crate::compat::pods;
 
 /// The label with the box's id, without its prefix.
 pub(super) const ID_LABEL: &str = "boss.dev/box-id";
@@ -90,7 +91,7 @@ impl CreateRequest {
             (*image).clone_into(&mut self.image);
         }
         let name = match &self.name {
-            Some(name) => pods::derived_name(PREFIX, name),
+            Some(name) => derived_name(PREFIX, name),
             None => format!("{PREFIX}{digits}"),
         };
         let cpu_millis = u64::from(self.cpu) * 1_000;
@@ -103,7 +104,7 @@ impl CreateRequest {
             memory_mib,
             egress: Vec::new(),
         };
-        let mut pod = pods::new(settings, &params);
+        let mut pod = new_pod(settings, &params);
         let metadata = pod.metadata.get_or_insert_default();
         metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
         metadata.labels.insert(ID_LABEL.to_owned(), digits.to_owned());
@@ -118,7 +119,7 @@ impl CreateRequest {
         spec.volumes = volumes;
         for container in &mut spec.containers {
             container.working_dir.clone_from(&self.workdir);
-            container.env = self.env.as_ref().map(pods::variables).unwrap_or_default();
+            container.env = self.env.as_ref().map(variables).unwrap_or_default();
             container.volume_mounts.clone_from(&mounts);
             let root = v1::SecurityContext {
                 run_as_user: Some(0),
@@ -235,7 +236,7 @@ pub(super) fn view(pod: &v1::Pod) -> Value {
             pod.status.as_ref().map_or("", |reported| &reported.message)
         ),
     });
-    let time = |at: Option<Timestamp>| at.as_ref().map(pods::rfc3339);
+    let time = |at: Option<Timestamp>| at.as_ref().map(rfc3339);
     let mut view = json!(request(pod));
     for (field, value) in [
         ("id", Some(id(pod))),

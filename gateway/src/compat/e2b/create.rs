@@ -8,12 +8,14 @@ use boss_client::{
     proxy::PublicPorts,
     sandbox::{Command, CommandOptions, DEFAULT_USER_ANNOTATION, Error},
 };
+use boss_compat::pods::{API_LABEL, PodParams, derived_name, new_pod};
 use boss_proto::{
     annotations,
     egress::NO_CLUSTER,
     lifetime::{EXPIRY_SECONDS_MAX, ExpiryAction},
     v1,
 };
+use boss_proxy::sandbox::host_for_pod;
 use futures_util::FutureExt;
 use http::StatusCode;
 use serde::Deserialize;
@@ -26,12 +28,9 @@ use super::{
     templates::{self, Template},
     volumes, warm,
 };
-use crate::{
-    compat::{
-        Api, body,
-        pods::{self, API_LABEL, PodGuard, PodParams},
-    },
-    proxy::sandbox::host_for_pod,
+use crate::compat::{
+    Api, body,
+    pods::{self, PodGuard},
 };
 
 const ID_PREFIX: &str = "i";
@@ -142,7 +141,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     template.env.extend(request.env_vars.clone().unwrap_or_default());
     let idempotency_key = header(&call.parts, "idempotency-key");
     let name = match idempotency_key {
-        Some(key) => pods::derived_name(ID_PREFIX, &format!("{}/{key}", call.caller.uid)),
+        Some(key) => derived_name(ID_PREFIX, &format!("{}/{key}", call.caller.uid)),
         None => random_id(&call.api),
     };
     let mut pod = build_pod(call, &name, &image, &template, Vec::new());
@@ -217,10 +216,7 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
 
 /// Returns a sandbox ID that cannot be guessed, because it is all that protects a public port.
 pub(super) fn random_id(api: &Api) -> String {
-    pods::derived_name(
-        ID_PREFIX,
-        &format!("{}/{}", api.clock().random_u64(), api.clock().random_u64()),
-    )
+    derived_name(ID_PREFIX, &format!("{}/{}", api.clock().random_u64(), api.clock().random_u64()))
 }
 
 /// Builds a sandbox's pod, without a lifetime and without E2B's label and record.
@@ -241,7 +237,7 @@ pub(super) fn build_pod(
         memory_mib: template.memory_mib.unwrap_or(MEMORY_MIB).into(),
         egress,
     };
-    let mut pod = pods::new(call.api.settings(), &params);
+    let mut pod = new_pod(call.api.settings(), &params);
     pod.spec.get_or_insert_default().exec_env = template.env.clone();
     let metadata = pod.metadata.get_or_insert_default();
     metadata.annotations.insert(DEFAULT_USER_ANNOTATION.to_owned(), "true".to_owned());

@@ -8,6 +8,7 @@ use boss_client::{
     sandbox::{Command, Error, Files},
 };
 use boss_proto::peer::v1::SignedLink;
+use boss_proxy::sandbox::E2B_TOKEN_HEADER;
 use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
     retry::retry,
     tokens::{self, Defaults},
 };
-use crate::{compat::Api, proxy::sandbox::E2B_TOKEN_HEADER};
+use crate::compat::Api;
 
 /// E2B's default user.
 const USER: &str = "user";

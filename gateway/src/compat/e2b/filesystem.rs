@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use axum::body::Body;
 use boss_client::sandbox::{Error, Files};
+use boss_compat::pods;
 use boss_proto::v1::{self, file_event, file_info::Type};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
@@ -18,7 +19,7 @@ use super::{
     retry::retry,
     unsupported,
 };
-use crate::compat::{body, pods};
+use crate::compat::body;
 
 /// The union of the fields of all `filesystem.Filesystem` requests.
 #[derive(Default, Deserialize)]

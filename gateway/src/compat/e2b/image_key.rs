@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use boss_compat::Settings;
 use boss_proto::image::Reference;
 
 use super::templates::DEFAULT_TEMPLATES;
-use crate::compat::Settings;
 
 /// The value of the setting with which metadata never refers to the sandbox's image.
 const NONE: &str = "none";

@@ -6,13 +6,14 @@ use boss_client::{
     Sandbox,
     sandbox::{CommandEvent, Error},
 };
+use boss_compat::pods;
 use boss_proto::{lifetime, v1};
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::{Problem, Reply, RestRequest, interpreter, number, query, retry::retry, sandboxes};
-use crate::compat::{body, pods};
+use crate::compat::body;
 
 const ENTRIES_MAX: usize = 1_000;
 /// The most bytes of output, and characters of a command line, in one entry.

@@ -1,5 +1,6 @@
 //! The resource usage of an E2B sandbox over time.
 
+use boss_compat::pods::rfc3339;
 use boss_proto::{lifetime, v1};
 use http::StatusCode;
 use serde_json::json;
@@ -32,7 +33,7 @@ pub(super) async fn get(call: &RestRequest, id: &str) -> Reply {
     let samples = history.iter().filter_map(|sample| {
         let usage = sample.usage?;
         Some(json!({
-            "timestamp": pods::rfc3339(&lifetime::timestamp(sample.unix_seconds * 1_000)),
+            "timestamp": rfc3339(&lifetime::timestamp(sample.unix_seconds * 1_000)),
             "timestampUnix": sample.unix_seconds,
             "cpuCount": cpu_millis.div_ceil(1_000),
             "cpuUsedPct": f64::from(usage.cpu_millis) * 100.0 / cpu_millis.max(1) as f64,

@@ -7,6 +7,7 @@ use boss_client::{
     Query, Sandbox,
     sandbox::{Error, ForkOptions, StartOptions},
 };
+use boss_compat::pods::{API_LABEL, rfc3339};
 use boss_proto::{
     annotations,
     intent::{PodPhase, RunState},
@@ -31,7 +32,7 @@ use super::{
 };
 use crate::compat::{
     Access, body,
-    pods::{self, API_LABEL, PodGuard},
+    pods::{self, PodGuard},
 };
 
 /// The annotation with a [`Record`].
@@ -123,8 +124,8 @@ impl E2bSandbox {
             "sandboxID": self.sandbox.key().name,
             "clientID": spec.node_name,
             "envdVersion": ENVD_VERSION,
-            "startedAt": pods::rfc3339(&lifetime::timestamp(self.created_ms())),
-            "endAt": pods::rfc3339(&lifetime::timestamp(end_ms)),
+            "startedAt": rfc3339(&lifetime::timestamp(self.created_ms())),
+            "endAt": rfc3339(&lifetime::timestamp(end_ms)),
             "cpuCount": cpu_millis.div_ceil(1_000),
             "memoryMB": memory_mib,
             "diskSizeMB": 0,

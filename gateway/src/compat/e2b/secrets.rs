@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use boss_client::{DeleteOptions, Error as ApiError};
+use boss_compat::pods::{self, API_LABEL};
 use boss_proto::{ids::Uid, lifetime, v1};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{API, Problem, Reply, RestRequest, query, sandboxes};
-use crate::compat::{
-    body,
-    pods::{self, API_LABEL},
-};
+use crate::compat::body;
 
 /// The annotation with a [`Record`].
 const RECORD_ANNOTATION: &str = "e2b.boss.dev/secret";

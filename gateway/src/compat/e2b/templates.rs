@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use boss_client::{DeleteOptions, PatchOptions, Query, Sandbox, sandbox::SnapshotOptions};
+use boss_compat::pods::{self, API_LABEL};
 use boss_proto::{
     kind::Kind,
     lifetime,
@@ -19,10 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{API, Problem, Reply, RestRequest, query, sandboxes, tokens::Defaults};
-use crate::compat::{
-    body,
-    pods::{self, API_LABEL},
-};
+use crate::compat::body;
 
 /// The annotation of a snapshot or an ImageTag that holds its [`TemplateMetadata`].
 const METADATA_ANNOTATION: &str = "e2b.boss.dev/template";

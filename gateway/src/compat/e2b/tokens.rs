@@ -8,12 +8,11 @@ use base64::{
     engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
 use boss_proto::peer::v1::SignedLink;
+use boss_proxy::sandbox::E2B_TOKEN_SEPARATOR;
 use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use subtle::ConstantTimeEq;
-
-use crate::proxy::sandbox::E2B_TOKEN_SEPARATOR;
 
 /// The number of tokens to remember. A signed link is checked against each of them.
 const RECENT_MAX: usize = 1_024;

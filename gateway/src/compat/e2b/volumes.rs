@@ -6,6 +6,7 @@ pub(super) mod content;
 
 use axum::body::Body;
 use boss_client::{DeleteOptions, Error as ApiError, Sandbox, sandbox::Error};
+use boss_compat::pods::{API_LABEL, derived_name};
 use boss_proto::{
     intent::{NetworkMode, RestartPolicy},
     v1,
@@ -16,10 +17,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{API, Problem, Reply, RestRequest, create, sandboxes, templates::Template, tokens};
-use crate::compat::{
-    body,
-    pods::{self, API_LABEL},
-};
+use crate::compat::{body, pods};
 
 /// The annotation with a claim's E2B name.
 const NAME_ANNOTATION: &str = "e2b.boss.dev/volume";
@@ -122,7 +120,7 @@ fn has_ended(pod: &v1::Pod) -> bool {
 }
 
 fn id_of(name: &str) -> String {
-    pods::derived_name(ID_PREFIX, name)
+    derived_name(ID_PREFIX, name)
 }
 
 fn claims(call: &RestRequest) -> boss_client::Api<v1::PersistentVolumeClaim> {

@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use boss_client::{DeleteOptions, Error as ApiError};
+use boss_compat::pods;
 use boss_proto::{
     ids::Uid,
     kind::Kind,
@@ -13,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Problem, Reply, RestRequest, events, secrets};
-use crate::compat::{body, pods};
+use crate::compat::body;
 
 /// The annotation with the name that the user has chosen.
 const NAME_ANNOTATION: &str = "e2b.boss.dev/name";

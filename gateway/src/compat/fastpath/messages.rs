@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use boss_compat::fastpath::SandboxInfo;
 use prost::{Message, Oneof};
 
 #[derive(Clone, PartialEq, Message)]
@@ -67,27 +68,6 @@ pub(super) struct ListRequest {
 pub(super) struct ListResponse {
     #[prost(message, repeated, tag = "1")]
     pub(super) items: Vec<SandboxInfo>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct SandboxInfo {
-    #[prost(string, tag = "1")]
-    pub(super) sandbox_id: String,
-    #[prost(string, tag = "2")]
-    pub(super) phase: String,
-    #[prost(string, tag = "3")]
-    pub(super) agent_pod: String,
-    #[prost(string, repeated, tag = "4")]
-    pub(super) endpoints: Vec<String>,
-    /// Unix seconds.
-    #[prost(int64, tag = "5")]
-    pub(super) created_at: i64,
-    #[prost(string, tag = "6")]
-    pub(super) image: String,
-    #[prost(string, tag = "7")]
-    pub(super) pool_ref: String,
-    #[prost(string, tag = "8")]
-    pub(super) sandbox_name: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

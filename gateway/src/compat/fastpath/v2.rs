@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use boss_client::{Error as ApiError, PageOptions, Query, Sandbox};
+use boss_compat::{fastpath::API, pods::API_LABEL};
 use boss_proto::{kind::Kind, object::Resource, v1};
 use http::{Request, Response};
 use serde_json::json;
@@ -21,12 +22,12 @@ use self::messages::{
     NamespacedName, UpdateRequest, UpdateResponse,
 };
 use super::{
-    API, Sandboxes,
+    Sandboxes,
     messages::{DeleteResponse, NamedRequest},
     pod,
     wire::{self, GrpcError},
 };
-use crate::compat::{Api, credential::Caller, pods::API_LABEL};
+use crate::compat::{Api, credential::Caller};
 
 /// The first segment of the service's paths.
 pub(crate) const SERVICE: &str = "fastpath.v2.FastPathService";

@@ -1,6 +1,6 @@
 //! Reflects a pod's hibernation in its status. Pure: no I/O and no clock.
 
-use boss_node_services::{events::timestamp, intent::Role, volumes::claims::AWAITS_RECOVERY};
+use boss_node_services::{events::timestamp, intent::Role};
 use boss_proto::{
     hibernation::{is_requested, restored_from, transition},
     intent::{PodPhase, Reason, SandboxState},

@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The maximum number of concurrent readers on one server. Each holds one chunk in memory.
 pub const READERS_MAX: usize = 16;
 /// The maximum number of records that can be requested from the end of the log.
-pub const LAST_MAX: usize = 10_000;
+pub(crate) const LAST_MAX: usize = 10_000;
 /// The number of bytes read at once.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// How often a following reader polls for new records.

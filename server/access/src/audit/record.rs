@@ -19,11 +19,11 @@ use boss_raft::{
     LoggedCommand,
     state::{Outcome, Position},
 };
+use boss_server_objects::snapshots::rollback::ROLLBACK;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Level, lines::Lines, refusals::CallerRejections};
-use crate::controllers::workloads::lifetimes::rollback::ROLLBACK;
 
 /// The estimated memory of an operation beyond its encoded size.
 const OPERATION_OVERHEAD_BYTES: usize = 1_536;
@@ -338,7 +338,7 @@ fn key_name(key: &Key) -> String {
 }
 
 /// Formats an object name as the command line does: `pods/default/web`.
-pub(crate) fn object_name(kind: &str, namespace: &str, name: &str) -> String {
+pub fn object_name(kind: &str, namespace: &str, name: &str) -> String {
     // Every request needs this, and `format!` would cost more than the concatenation.
     match namespace {
         "" => [kind, "/", name].concat(),

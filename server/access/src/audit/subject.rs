@@ -10,12 +10,12 @@ use boss_proto::limits::USER_NAME_LEN_MAX;
 const SUBJECT_BYTES_MAX: usize = USER_NAME_LEN_MAX + 64;
 
 /// Truncates a subject to its recorded length.
-pub(crate) fn truncate_subject(subject: String) -> String {
+pub fn truncate_subject(subject: String) -> String {
     truncate(subject, SUBJECT_BYTES_MAX)
 }
 
 /// Truncates the text to `bytes_max` and marks it with an ellipsis.
-pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
+pub fn truncate(mut text: String, bytes_max: usize) -> String {
     if text.len() > bytes_max {
         text.truncate(text.floor_char_boundary(bytes_max));
         text.push('…');

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use boss_base::{clock::Clock, journal::Journal};
+use boss_base::{clock::Clock, journal::Journal, metric_definitions::server as metric};
 use boss_proto::kind::Kind;
 use boss_raft::state::Position;
 use tokio::sync::{mpsc, watch};
@@ -20,7 +20,6 @@ use super::{
     refusals::CallerRejections,
     waiting::Load,
 };
-use crate::metric_definitions as metric;
 
 /// The maximum number of items in a batch.
 const BATCH_MAX: usize = 4_096;

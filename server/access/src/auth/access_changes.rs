@@ -52,12 +52,12 @@ impl AccessChanges {
     }
 
     /// Subscribes to notifications that a credential may have been revoked.
-    pub(crate) fn revocations(&self) -> watch::Receiver<()> {
+    pub fn revocations(&self) -> watch::Receiver<()> {
         self.revoked.subscribe()
     }
 
     /// Subscribes to notifications that a permission may have been removed.
-    pub(crate) fn rules(&self) -> watch::Receiver<()> {
+    pub fn rules(&self) -> watch::Receiver<()> {
         self.rules.subscribe()
     }
 

@@ -165,7 +165,7 @@ impl Authenticator {
     }
 
     /// Returns the TLS identity whose CAs are trusted.
-    pub(crate) fn tls(&self) -> &tls::Identity {
+    pub fn tls(&self) -> &tls::Identity {
         &self.tls
     }
 
@@ -176,7 +176,7 @@ impl Authenticator {
     }
 
     /// Identifies the holder of a token, without checking for revocation.
-    pub(crate) fn identify_token(&self, token: &str) -> Result<Arc<Identity>, Error> {
+    pub fn identify_token(&self, token: &str) -> Result<Arc<Identity>, Error> {
         self.cached_or_verify(token.as_bytes(), || {
             let expected = ExpectedClaims {
                 audience: self.cluster_id.as_str(),
@@ -195,7 +195,7 @@ impl Authenticator {
     }
 
     /// Identifies the holder of a token that a server signed, without checking for revocation.
-    pub(crate) fn identify_published(
+    pub fn identify_published(
         &self,
         token: &str,
         audience: &str,

@@ -101,7 +101,7 @@ impl Identity {
     /// Returns the identity of a controller. It has the servers' permissions, but policies apply to
     /// its writes as to a user's.
     #[must_use]
-    pub(crate) fn for_controller(name: &str) -> Self {
+    pub fn for_controller(name: &str) -> Self {
         let username = format!("{CONTROLLER_PREFIX}{name}");
         Self {
             uid: username.clone(),
@@ -121,7 +121,7 @@ impl Identity {
     }
 
     /// Whether this is the identity of the named controller.
-    pub(crate) fn is_controller(&self, name: &str) -> bool {
+    pub fn is_controller(&self, name: &str) -> bool {
         self.role == Role::Controller && self.username.strip_prefix(CONTROLLER_PREFIX) == Some(name)
     }
 
@@ -158,8 +158,8 @@ impl Identity {
     }
 
     /// Returns a user without groups, whose bearer token `t` never expires.
-    #[cfg(test)]
-    pub(crate) fn for_tests(username: &str) -> Self {
+    #[must_use]
+    pub fn for_tests(username: &str) -> Self {
         Self {
             username: username.into(),
             uid: format!("user:{username}"),

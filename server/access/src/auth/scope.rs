@@ -16,46 +16,45 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scope {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
+    /// The namespace of the pod or Service.
+    pub namespace: String,
+    /// The name of the pod or Service.
+    pub name: String,
     /// The pod's sandbox id, or the Service's uid.
-    pub(crate) uid: String,
+    pub uid: String,
     /// Whether the scope is a Service rather than a pod.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) service: bool,
+    pub service: bool,
     /// The port of a link token, which allows only HTTP requests to that port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) port: Option<u16>,
+    pub port: Option<u16>,
     /// The name of the Revocation that would revoke the credential with which the token was
     /// created.
-    pub(crate) parent: String,
+    pub parent: String,
 }
 
 impl Scope {
-    pub(crate) fn kind(&self) -> Kind {
+    /// Returns the kind of the object that the token is limited to.
+    pub fn kind(&self) -> Kind {
         if self.service { Kind::Service } else { Kind::Pod }
     }
 
     /// Returns the sandbox or Service to which the token is bound.
-    pub(crate) fn reference(&self) -> ObjectReference {
+    pub fn reference(&self) -> ObjectReference {
         let Self { namespace, name, uid, .. } = self.clone();
         let kind = if self.service { Kind::Service.as_str() } else { SANDBOX_KIND };
         ObjectReference { kind: kind.to_owned(), namespace, name, uid }
     }
 
     /// Returns whether the scope is the object with this key.
-    pub(crate) fn covers(&self, key: &Key) -> bool {
+    pub fn covers(&self, key: &Key) -> bool {
         key.kind == self.kind() && key.namespace == self.namespace && key.name == self.name
     }
 
     /// Rejects a token whose parent credential is revoked, for example after a leak. A logout does
     /// not revoke the token: that revocation expires with the login, after which the token would
     /// work again.
-    pub(crate) fn check_parent(
-        &self,
-        view: &View,
-        expires_at: u64,
-    ) -> Result<(), InvalidCredential> {
+    pub fn check_parent(&self, view: &View, expires_at: u64) -> Result<(), InvalidCredential> {
         let record = view.get(&Key::cluster(Kind::Revocation, &*self.parent));
         let spec = record.and_then(|record| Revocation::from_object(&record.object)?.spec.as_ref());
         let outlasts = |seconds: i64| u64::try_from(seconds).is_ok_and(|end| end >= expires_at);

@@ -9,17 +9,17 @@ use boss_proto::{
     peer::v1::{Credential, credential::Proof},
     v1::ObjectReference,
 };
-use boss_raft::state::rbac::service_account_username;
+use boss_raft::state::rbac::{service_account_groups, service_account_username};
 use http::{HeaderMap, header::AUTHORIZATION};
 use serde::{Deserialize, Serialize};
 
 use super::{
     AUTHENTICATED_GROUP, Error, Identity, Method, Role, Scope, check_user_names,
-    service_account_groups, service_account_uid,
+    service_account_uid,
 };
 
 /// The issuer of the cluster's tokens.
-pub(crate) const ISSUER: &str = "boss";
+pub const ISSUER: &str = "boss";
 const SCHEME: &str = "bearer ";
 
 /// The claims of a token other than the registered ones. `name` and `groups` are required: an
@@ -40,30 +40,33 @@ pub(super) struct Claims {
 /// The claims that only servers set. Unknown fields are rejected.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BossClaims {
+pub struct BossClaims {
     /// The generation of the subject's credentials when the token was issued.
-    pub(crate) generation: u64,
+    pub generation: u64,
     /// The service account that the token is for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) service_account: Option<BoundObject>,
+    pub service_account: Option<BoundObject>,
     /// The pod that the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) pod: Option<BoundObject>,
+    pub pod: Option<BoundObject>,
     /// The Secret that the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) secret: Option<BoundObject>,
+    pub secret: Option<BoundObject>,
     /// The scope of a sandbox token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) sandbox: Option<Scope>,
+    pub sandbox: Option<Scope>,
 }
 
 /// An object that must exist for the token to be valid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BoundObject {
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-    pub(crate) uid: String,
+pub struct BoundObject {
+    /// The object's namespace.
+    pub namespace: String,
+    /// The object's name.
+    pub name: String,
+    /// Distinguishes the object from a later one with the same name.
+    pub uid: String,
 }
 
 impl BoundObject {

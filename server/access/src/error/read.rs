@@ -3,7 +3,8 @@
 use boss_proto::{ids::Revision, key::Key, limits::WATCHES_MAX};
 use boss_raft::{ReadError, WatchError, state::HistoricalReadError};
 
-use crate::{admission, auth};
+use super::Refusal;
+use crate::auth;
 
 /// The reason why a read or watch failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -13,7 +14,7 @@ pub enum Error {
     Unauthenticated(#[from] auth::Error),
     /// The caller lacks permission, or a field of the request is invalid.
     #[error(transparent)]
-    Refused(#[from] admission::Refusal),
+    Refused(#[from] Refusal),
     /// The object does not exist.
     #[error("{key} does not exist")]
     NotFound {

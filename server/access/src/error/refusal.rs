@@ -4,7 +4,7 @@ use boss_policy::Finding;
 use boss_proto::{intent::Reason, key::Key};
 use boss_raft::state::credentials::InvalidCredential;
 
-use super::Conflict;
+use boss_kubernetes::{ImportError, apply::Conflict};
 
 /// The reason why admission rejected a write.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -162,9 +162,15 @@ impl Refusal {
         Self::Invalid(vec![Invalid { field, problem, hint, reason: None }])
     }
 
+    /// Creates the error for a body in Kubernetes' form that cannot be parsed.
+    #[must_use]
+    pub fn malformed(problem: impl ToString) -> Self {
+        Self::invalid("kubernetes.body", problem.to_string(), "")
+    }
+
     /// Prepends `prefix` to the paths of invalid fields.
     #[must_use]
-    pub(super) fn with_prefix(self, prefix: &str) -> Self {
+    pub fn with_prefix(self, prefix: &str) -> Self {
         match self {
             Self::Invalid(problems) => Self::Invalid(
                 problems
@@ -192,4 +198,22 @@ fn describe_conflicts(conflicts: &[Conflict]) -> String {
         .iter()
         .map(|conflict| format!("{} is owned by {:?}", conflict.field, conflict.manager));
     messages.collect::<Vec<_>>().join("; ")
+}
+
+impl From<ImportError> for Refusal {
+    fn from(error: ImportError) -> Self {
+        let invalid = |field: boss_proto::kubernetes::Field| Invalid {
+            field: field.path,
+            problem: field.problem,
+            hint: String::new(),
+            reason: None,
+        };
+        match error {
+            ImportError::Malformed(problem) => Self::malformed(problem),
+            ImportError::Refused(fields) => {
+                Self::Invalid(fields.into_iter().map(invalid).collect())
+            }
+            ImportError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+        }
+    }
 }

@@ -20,7 +20,7 @@ use tonic::{
 };
 
 use super::{Error, read, write};
-use crate::{admission::Refusal, audit::truncate, auth, flow_control};
+use crate::{audit::truncate, auth, error::Refusal, flow_control};
 
 /// Trailer that carries the encoded [`ErrorInfo`].
 pub const ERROR_INFO: &str = "boss-error-bin";

@@ -5,7 +5,7 @@ use boss_raft::{ProposeError, state::Rejection};
 
 use tonic::Code;
 
-use crate::{admission, auth, flow_control};
+use crate::{auth, flow_control};
 
 /// The reason why a write failed, or why its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum Error {
     Unauthenticated(#[from] auth::Error),
     /// Admission rejected the write; nothing was proposed.
     #[error(transparent)]
-    Refused(#[from] admission::Refusal),
+    Refused(#[from] super::Refusal),
     /// The state machine rejected the write; nothing changed.
     #[error("{}{rejection}", .key.as_ref().map(|key| format!("{key}: ")).unwrap_or_default())]
     Rejected {
@@ -66,7 +66,7 @@ impl Error {
     /// This server has just accepted the same credential. If only the leader's clock rejects it,
     /// the error becomes `Unavailable` so that the caller retries. Otherwise every server would
     /// repeat the leader's error, and the caller would conclude that its credential is invalid.
-    pub(crate) fn forwarded(mut refusal: Refusal) -> Self {
+    pub fn forwarded(mut refusal: Refusal) -> Self {
         // Only clock-dependent authentication errors are retryable.
         if refusal.code == i32::from(Code::Unauthenticated)
             && let Some(info) = refusal.info.as_mut().filter(|info| info.retryable)
@@ -81,7 +81,7 @@ impl Error {
     /// Whether this error also proves that no earlier attempt of the same request took effect,
     /// because the registry checked for a duplicate before returning it. Permissions, limits and
     /// disk space are checked before that.
-    pub(crate) fn rules_out_earlier_attempts(&self) -> bool {
+    pub fn rules_out_earlier_attempts(&self) -> bool {
         match self {
             Self::Rejected { rejection, .. } => !matches!(
                 **rejection,
@@ -98,9 +98,9 @@ impl Error {
     }
 
     /// Whether the write is waiting for a webhook, so that a retry resumes it.
-    pub(crate) fn is_webhook_pending(&self) -> bool {
+    pub fn is_webhook_pending(&self) -> bool {
         match self {
-            Self::Refused(admission::Refusal::WebhookPending { .. }) => true,
+            Self::Refused(super::Refusal::WebhookPending { .. }) => true,
             Self::Forwarded(refusal) => {
                 refusal.info.as_ref().is_some_and(|info| info.reason == "WEBHOOK_PENDING")
             }
@@ -108,7 +108,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn from_propose(error: ProposeError, is_repeatable: bool) -> Self {
+    /// Converts the error of a proposal. After a timeout, only a repeatable write may be retried.
+    pub fn from_propose(error: ProposeError, is_repeatable: bool) -> Self {
         match error {
             ProposeError::Timeout | ProposeError::ShuttingDown => {
                 Self::Unknown { retryable: is_repeatable }

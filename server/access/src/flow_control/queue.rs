@@ -8,7 +8,7 @@ use std::{
 
 /// The priority level of a request when seats are scarce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Level {
+pub(crate) enum Level {
     /// The cluster's own requests, which are always served first.
     System,
     /// Node agents. They precede users, but every fourth seat goes to a waiting user.
@@ -21,11 +21,11 @@ pub enum Level {
 
 impl Level {
     /// All levels.
-    pub const ALL: [Self; 4] = [Self::System, Self::Nodes, Self::Users, Self::Deletes];
+    pub(crate) const ALL: [Self; 4] = [Self::System, Self::Nodes, Self::Users, Self::Deletes];
 
     /// Returns the level's metric label.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::System => "system",
             Self::Nodes => "nodes",

@@ -2,9 +2,9 @@
 
 use boss_base::sealing::new_key_line;
 use boss_proto::v1::{ManagedFields, ObjectMeta, SealingKeySpec};
+use boss_server_fixtures::registry_of;
 
 use super::*;
-use crate::controllers::testing::registry_of;
 
 const CANARY: &str = "canary-in-clear-text";
 

@@ -19,18 +19,19 @@ use boss_proto::{
     },
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
 use serde_json::Value;
 
-use crate::admission::{
-    AdmissionContext, DEFAULT_NAMESPACE, Refusal,
-    kubernetes::{check_key, malformed},
+use crate::{
+    AdmissionContext, DEFAULT_NAMESPACE,
+    kubernetes::check_key,
     merge::{Manager, check_manager, check_patch},
     phases::PendingOperation,
 };
 
 impl AdmissionContext<'_> {
     /// Admits a native apply as the equivalent Kubernetes patch.
-    pub(in crate::admission) fn apply_custom(
+    pub(crate) fn apply_custom(
         &self,
         request: ApplyRequest,
         manifest: &Value,
@@ -66,7 +67,7 @@ impl AdmissionContext<'_> {
     }
 
     /// Admits a patch that has already been authorized.
-    pub(in crate::admission) fn patch_custom(
+    pub(crate) fn patch_custom(
         &self,
         key: &Key,
         request: &PatchRequest,
@@ -88,7 +89,7 @@ impl AdmissionContext<'_> {
             (_, true) => "scale",
             _ => "",
         };
-        let body = manifest::value_from_json(&patch.body).map_err(malformed)?;
+        let body = manifest::value_from_json(&patch.body).map_err(Refusal::malformed)?;
         if request.kubernetes.is_none() && form.has_subresource("status") {
             check_patch(&body, request.status)?;
         }

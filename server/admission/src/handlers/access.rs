@@ -1,10 +1,11 @@
 //! The admission handlers of roles, bindings, policies and credentials.
 
 use boss_proto::v1;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{
-    Refusal, Report,
+use crate::{
+    Report,
     validate::{
         policy,
         rbac::{self, Scope},

@@ -2,9 +2,10 @@
 
 use boss_proto::{builds, intent::NetworkMode, key::Key, kind::Kind, v1};
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{Refusal, Report, validate::build};
+use crate::{Report, validate::build};
 
 /// The annotation `SNAPSHOT_UID USER`: who has chosen the snapshot of an ImageTag.
 const TAGGED_BY: &str = "boss.dev/tagged-by";

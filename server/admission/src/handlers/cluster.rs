@@ -1,10 +1,11 @@
 //! The admission handlers of namespaces, nodes and the other kinds that describe the cluster.
 
 use boss_proto::{extended_resources, v1};
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{
-    Refusal, Report, pod_security, runtime,
+use crate::{
+    Report, pod_security, runtime,
     validate::{basic_kinds, image_pulls, limits, node, quota, runtime_class},
 };
 
@@ -16,7 +17,7 @@ impl Handler for v1::Namespace {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         runtime::check_label(request.old(), self, report);
         image_pulls::check_namespace(request.old(), self, report);
-        crate::admission::queue::check_namespace(self, report);
+        crate::queue::check_namespace(self, report);
         check_warm_sandboxes(self, report);
         request.context.check_image_keys(request.old(), self, report);
         request.context.check_encryption_setting(request.key, request.old(), self, report);

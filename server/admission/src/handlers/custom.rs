@@ -7,11 +7,12 @@ use boss_proto::{
     kubernetes::Field,
     v1::{CustomObject, Object, WebhookEndpoint},
 };
+use boss_server_access::error::Refusal;
 use prost::Message;
 
 use super::{Handler, Request};
-use crate::admission::{
-    Refusal, Report,
+use crate::{
+    Report,
     custom::{WARNING_SOURCE, run_step},
     validate::webhook::check_endpoint,
     webhooks,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use boss_proto::{labels, v1};
 
 use super::{Handler, Request};
-use crate::admission::Report;
+use crate::Report;
 
 const SLICE_ENDPOINTS_MAX: usize = 1_000;
 const ADDRESSES_MAX: usize = 100;

@@ -4,7 +4,7 @@ use boss_proto::{kind::Kind, labels, v1};
 use boss_raft::state::View;
 
 use super::{Handler, Request};
-use crate::admission::Report;
+use crate::Report;
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";

@@ -1,7 +1,7 @@
 //! The admission handler of life cycle webhooks.
 
 use boss_base::tls::Trust;
-use boss_gateway::compat::e2b_events;
+use boss_compat::e2b_events;
 use boss_proto::{
     kind::Kind,
     labels,
@@ -11,12 +11,11 @@ use boss_proto::{
     v1::LifecycleWebhook,
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
+use boss_server_objects::webhook_url::Target;
 
 use super::{Handler, Request, builds::require_server};
-use crate::{
-    admission::{Refusal, Report},
-    lifecycle::webhook::egress::Target,
-};
+use crate::Report;
 
 impl Handler for LifecycleWebhook {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {

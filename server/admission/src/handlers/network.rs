@@ -1,10 +1,11 @@
 //! The admission handlers of Services, Ingresses and NetworkPolicies.
 
 use boss_proto::v1;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{
-    Refusal, Report, ingresses,
+use crate::{
+    Report, ingresses,
     validate::{ingress, network_policy, service},
 };
 

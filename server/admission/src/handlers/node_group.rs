@@ -9,12 +9,10 @@ use boss_proto::{
     v1::{Node, NodeGroup},
 };
 use boss_raft::state::feasible::HOSTNAME_LABEL;
+use boss_server_objects::nodes::STARTING_LABEL;
 
 use super::{Handler, Request};
-use crate::{
-    admission::{Report, validate::node},
-    scheduler::node_groups::STARTING_LABEL,
-};
+use crate::{Report, validate::node};
 
 impl Handler for NodeGroup {
     fn validate(&self, request: &Request<'_>, report: &mut Report) {

@@ -2,9 +2,10 @@
 
 use boss_proto::v1;
 use boss_raft::ApplyVersion;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{Refusal, Report, validate::pod};
+use crate::{Report, validate::pod};
 
 impl Handler for v1::Pod {
     fn mutate(&mut self, request: &Request<'_>, report: &mut Report) {
@@ -37,7 +38,7 @@ impl Handler for v1::Pod {
         mark_init_containers(context.view.apply_version(), old, self);
         context.fill_built_images(old, self, report);
         context.fill_image_keys(key, old, self, report);
-        crate::admission::queue::prepare(old, self, report);
+        crate::queue::prepare(old, self, report);
         context.fill_lifetime(old, self, report);
         if let Some(old) = old {
             keep_server_fields(old, self);

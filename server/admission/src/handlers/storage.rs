@@ -2,10 +2,11 @@
 //! StorageSnapshots.
 
 use boss_proto::v1;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{
-    Refusal, Report,
+use crate::{
+    Report,
     validate::{basic_kinds, secret, storage},
 };
 

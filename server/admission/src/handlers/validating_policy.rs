@@ -2,9 +2,10 @@
 
 use boss_proto::{kind::Kind, v1};
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{Refusal, Report, validate::validating_policy, webhooks::bindings};
+use crate::{Report, validate::validating_policy, webhooks::bindings};
 
 impl Handler for v1::ValidatingAdmissionPolicy {
     fn validate(&self, _request: &Request<'_>, report: &mut Report) {

@@ -3,7 +3,7 @@
 use boss_proto::v1;
 
 use super::{Handler, Request};
-use crate::admission::{Report, validate::webhook};
+use crate::{Report, validate::webhook};
 
 impl Handler for v1::MutatingWebhookConfiguration {
     fn validate(&self, _request: &Request<'_>, report: &mut Report) {

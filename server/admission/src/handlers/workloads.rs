@@ -1,10 +1,11 @@
 //! The admission handlers of workloads, their autoscalers and their disruption budgets.
 
 use boss_proto::v1;
+use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
-use crate::admission::{
-    Refusal, Report,
+use crate::{
+    Report,
     validate::{autoscaler, disruption_budget, pool, stateful_set, workload},
 };
 

@@ -12,7 +12,7 @@ use boss_raft::state::feasible::claims::requested_bytes;
 use super::{Report, fields};
 
 /// Returns the name and the quantity of each resource that a list sets.
-pub(in crate::admission) fn quantities(list: &ResourceList) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn quantities(list: &ResourceList) -> impl Iterator<Item = (&str, &str)> {
     let names: [&str; 6] = Amounts::default().fields().map(|(name, _)| name);
     let extended = list.extended.iter().map(|(name, text)| (name.as_str(), text));
     let all = names.into_iter().zip(fields(list)).chain(extended);
@@ -20,7 +20,7 @@ pub(in crate::admission) fn quantities(list: &ResourceList) -> impl Iterator<Ite
 }
 
 /// Returns the amounts above 0. Unparsable quantities are left to validation.
-pub(in crate::admission) fn amounts(list: Option<&ResourceList>) -> BTreeMap<&str, u64> {
+pub(crate) fn amounts(list: Option<&ResourceList>) -> BTreeMap<&str, u64> {
     let Some(list) = list else { return BTreeMap::new() };
     let standard: [(&str, u64); 6] = Amounts::try_from(list).unwrap_or_default().fields();
     let extended = list

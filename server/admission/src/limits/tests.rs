@@ -1,6 +1,7 @@
 //! Tests of LimitRange defaults and checks.
 
 use boss_proto::manifest;
+use boss_server_access::error;
 
 use super::*;
 
@@ -40,7 +41,7 @@ fn check_refused(items: &str, resources: &str, fields: &[&str]) {
     let mut report = Report::default();
     limits(&range).check(&pod, &mut report);
     let found = match report.finish() {
-        Err(super::super::Refusal::Invalid(problems)) => {
+        Err(error::Refusal::Invalid(problems)) => {
             assert!(
                 problems.iter().all(|problem| problem.problem.contains("LimitRange \"r\"")),
                 "{problems:?}"

@@ -12,8 +12,9 @@ use boss_proto::{
     v1::{AdmissionPolicy, AdmissionPolicySpec, PodSpec},
 };
 use boss_raft::state::{Record, View};
+use boss_server_objects::builds;
 
-use crate::admission::{image_keys, webhooks};
+use crate::{image_keys, webhooks};
 
 /// The current version of each input. Empty for a pool without inputs, so that its template hash is
 /// the same as in the previous release.
@@ -54,7 +55,7 @@ pub(super) fn keys(view: &View, pool: &Record) -> BTreeSet<Key> {
     if let Some(spec) = references::spec_of(&pool.object) {
         keys.extend(referenced_keys(namespace, spec));
         for image in references::images(spec) {
-            let tag = crate::builds::find_tag(view, namespace, image);
+            let tag = builds::find_tag(view, namespace, image);
             keys.extend(tag.map(|tag| tag.key.clone()));
         }
     }
@@ -62,7 +63,7 @@ pub(super) fn keys(view: &View, pool: &Record) -> BTreeSet<Key> {
 }
 
 /// Whether a mutating policy reads its parameters from this ConfigMap.
-pub(crate) fn is_policy_params(view: &View, key: &Key) -> bool {
+pub fn is_policy_params(view: &View, key: &Key) -> bool {
     mutating_policies(view).any(|(_, spec)| params_key(spec).as_ref() == Some(key))
 }
 

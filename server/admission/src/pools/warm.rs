@@ -12,15 +12,13 @@ use boss_proto::{
     v1::{ObjectMeta, Pod, PodSpec},
 };
 use boss_raft::state::{Record, pools};
+use boss_server_access::auth::Identity;
 
 use super::{inputs, warm_pod};
-use crate::{
-    admission::{AdmissionContext, AdmissionNotes, take_object, webhooks},
-    auth::Identity,
-};
+use crate::{AdmissionContext, AdmissionNotes, take_object, webhooks};
 
 /// The name of the controller that creates warm pods. Policies can match it.
-pub(crate) const CONTROLLER: &str = "sandbox-pools";
+pub const CONTROLLER: &str = "sandbox-pools";
 
 /// Annotations that a node reads only when it starts a container.
 const START_ANNOTATIONS: [&str; 2] = [DISK_BANDWIDTH, DISK_IOPS];

@@ -1,8 +1,11 @@
 //! Tests of node agent restrictions. An agent may write its node, its pods' status and events,
 //! delete its terminated pods, and read only the objects that its pods reference.
 
+use boss_server_access::auth::node_authorizer::{
+    ObjectAccess, check_audience, check_get, check_token,
+};
+
 use super::*;
-use crate::auth::node_authorizer::{ObjectAccess, check_audience, check_get, check_token};
 
 #[test]
 fn an_agent_creates_only_its_own_node_without_restricted_fields() {

@@ -1,5 +1,7 @@
 //! Tests of the protection of built-in namespaces.
 
+use boss_server_objects::SYSTEM_NAMESPACE;
+
 use super::*;
 
 #[test]

@@ -12,11 +12,10 @@ use boss_proto::{
         PolicyRule, RoleBinding, RoleRef, Subject, txn_operation::Operation as Inner,
     },
 };
-use boss_raft::state::rbac::service_account_username;
+use boss_raft::state::rbac::{service_account_groups, service_account_username};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::*;
-use crate::auth::service_account_groups;
 
 const USERS: [&str; 2] = ["ann", "bob"];
 const NAMESPACES: [&str; 2] = ["a", "b"];

@@ -72,7 +72,7 @@ fn a_user_cannot_change_an_event_of_a_boss_component() {
 
 #[test]
 fn in_a_flood_of_events_agents_add_only_warnings() {
-    use crate::admission::node_restriction::{self, ROUTINE_EVENTS_MAX};
+    use crate::node_restriction::{self, ROUTINE_EVENTS_MAX};
 
     let event_of_type = |kind: &str| {
         let text = event("e, namespace: default", POD, "agent/n1");
@@ -86,7 +86,7 @@ fn in_a_flood_of_events_agents_add_only_warnings() {
     });
     let namespace = object("kind: Namespace\nmetadata: {name: default}");
     let flooded = [namespace].into_iter().chain(flood).collect();
-    let flooded = crate::controllers::testing::registry_of(flooded);
+    let flooded = boss_server_fixtures::registry_of(flooded);
     let create = |view: &View, event: &Object| {
         node_restriction::check_create(&agent(), view, &event.key().unwrap(), event)
     };

@@ -169,7 +169,7 @@ fn a_manifest_is_applied_before_the_upgrade_and_restarts_nothing_after_it() {
 
 #[test]
 fn a_kubernetes_patch_is_not_forwarded_to_a_leader_that_may_be_older() {
-    let result = crate::admission::upgrade::check_before_forwarding(
+    let result = crate::upgrade::check_before_forwarding(
         ApplyVersion::WITH_DISRUPTION_BUDGETS,
         &admin(),
         &apply_deployment(WEB),
@@ -181,10 +181,7 @@ fn a_kubernetes_patch_is_not_forwarded_to_a_leader_that_may_be_older() {
 fn a_kubernetes_patch_is_forwarded_at_apply_version_9() {
     let write = apply_deployment(WEB);
     let version = ApplyVersion::WITH_LARGE_OBJECTS;
-    assert_eq!(
-        crate::admission::upgrade::check_before_forwarding(version, &admin(), &write),
-        Ok(())
-    );
+    assert_eq!(crate::upgrade::check_before_forwarding(version, &admin(), &write), Ok(()));
 }
 
 #[test]

@@ -3,9 +3,8 @@
 
 use boss_proto::limits::{
     CONFIG_KEY_LEN_MAX, LEASE_HOLDER_BYTES_MAX, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN,
+    OBJECT_BYTES_MAX,
 };
-
-use boss_proto::limits::OBJECT_BYTES_MAX;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use boss_proto::v1::txn_operation::Operation as Inner;
 
 use super::*;
-use crate::admission::phases::mutate;
+use crate::phases::mutate;
 
 const MAP: &str = "kind: ConfigMap\nmetadata: {name: settings}";
 

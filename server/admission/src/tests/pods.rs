@@ -38,8 +38,8 @@ fn a_pod_that_a_job_runs_once_cannot_be_stopped() {
                  spec: {{restartPolicy: {policy}, runState: {state}}}"
             ))
         };
-        let mut report = crate::admission::checks::Report::default();
-        crate::admission::validate::pod::check_change(
+        let mut report = crate::Report::default();
+        crate::validate::pod::check_change(
             v1::Pod::from_object(&pod_with_state("Running")).unwrap(),
             v1::Pod::from_object(&pod_with_state("Stopped")).unwrap(),
             &mut report,

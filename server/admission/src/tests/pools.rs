@@ -6,7 +6,7 @@ use boss_proto::{lifetime, pools::TEMPLATE_LABEL};
 use boss_raft::state::Rejection;
 
 use super::*;
-use crate::admission::pools::{self as claiming, Claims};
+use crate::pools::{self as claiming, Claims};
 
 const POOL: &str = r#"
 ---

@@ -7,10 +7,11 @@ use boss_proto::{
     },
 };
 use boss_raft::state::credentials::Target;
+use boss_server_fixtures::registry_with;
 use pbjson_types::Timestamp;
 
 use super::*;
-use crate::{admission::revocations::OWN_REVOCATIONS_MAX, controllers::testing::registry_with};
+use crate::revocations::OWN_REVOCATIONS_MAX;
 
 /// The expiry time of eve's token.
 const EXPIRY: i64 = 5_000;

@@ -3,7 +3,7 @@
 use boss_raft::state::rbac::Attributes;
 
 use super::*;
-use crate::admission::role_confirmation;
+use crate::role_confirmation;
 
 const BINDING: &str = "kind: ClusterRoleBinding
 metadata: {name: eve}

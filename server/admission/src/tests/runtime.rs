@@ -1,7 +1,8 @@
 //! Tests of provider selection from a pod's RuntimeClass and isolation.
 
+use boss_server_scheduler::{self as scheduler, classes};
+
 use super::*;
-use crate::scheduler::{self, classes};
 
 const RUNTIMES: &str = r#"
 ---

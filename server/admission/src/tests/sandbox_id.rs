@@ -1,7 +1,8 @@
 //! Tests that no caller can set a pod's sandbox id, and which credentials follow it.
 
+use boss_server_access::auth::Scope;
+
 use super::*;
-use crate::auth::Scope;
 
 fn web(status: &str) -> String {
     format!("{}\nstatus: {status}", pod("containers: [{name: main, command: [sleep]}]"))

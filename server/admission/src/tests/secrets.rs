@@ -2,6 +2,7 @@
 //! them.
 
 use boss_base::sealing::new_key_line;
+use boss_server_access::sealing;
 
 use super::*;
 
@@ -148,7 +149,7 @@ fn the_response_to_a_write_omits_the_last_applied_annotation() {
     let secret = object(&format!(
         "kind: Secret\nmetadata: {{name: s, namespace: default, annotations: {annotations}}}"
     ));
-    let response = crate::sealing::redacted(&Record::new(secret).unwrap());
+    let response = sealing::redacted(&Record::new(secret).unwrap());
     assert_eq!(response.metadata().unwrap().annotations.keys().collect::<Vec<_>>(), ["a"]);
 }
 

@@ -106,8 +106,7 @@ fn a_server_forwards_nothing_that_an_older_leader_would_drop() {
     let txn = v1::TxnRequest { failure: vec![operation], ..Default::default() };
     let refused = Err(Refusal::NotYetSupported { feature: "spec.hostname".to_owned() });
     for write in [Write::Create(create), Write::Txn(txn)] {
-        let check =
-            |version| crate::admission::upgrade::check_before_forwarding(version, &admin(), &write);
+        let check = |version| crate::upgrade::check_before_forwarding(version, &admin(), &write);
         assert_eq!(check(OLDER), refused);
         assert_eq!(check(ApplyVersion::WITH_CONTAINERS), Ok(()));
     }

@@ -30,7 +30,7 @@ fn cluster() -> View {
 /// Admits a write, and returns the number of calls in each round. The first round gets `patch`.
 fn admit_with(write: &Write, patch: &Value) -> (Vec<usize>, Result<Operation, Refusal>) {
     let view = cluster();
-    let mut calls = crate::admission::Calls::default();
+    let mut calls = crate::webhooks::Calls::default();
     let mut rounds = Vec::new();
     let patch = BASE64_STANDARD.encode(patch.to_string());
     let mut response = json!({"allowed": true, "patchType": "JSONPatch", "patch": patch});

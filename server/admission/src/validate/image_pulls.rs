@@ -1,8 +1,9 @@
 //! Validation of the annotations that tune image pulls. An unchanged value is not validated again.
 
 use boss_proto::v1::{Namespace, Node, ObjectMeta};
+use boss_server_objects::{nodes, warm_images};
 
-use crate::{admission::Report, controllers::workloads::warm_images, scheduler::pulls};
+use crate::Report;
 
 /// Validates the number of images to pre-pull.
 pub(crate) fn check_namespace(old: Option<&Namespace>, new: &Namespace, report: &mut Report) {
@@ -20,9 +21,9 @@ pub(crate) fn check_namespace(old: Option<&Namespace>, new: &Namespace, report: 
 
 /// Validates the pull bandwidth.
 pub(crate) fn check_node(old: Option<&Node>, new: &Node, report: &mut Report) {
-    let key = pulls::BANDWIDTH_ANNOTATION;
+    let key = nodes::BANDWIDTH_ANNOTATION;
     let value = changed(key, old.and_then(|old| old.metadata.as_ref()), new.metadata.as_ref());
-    if value.is_some_and(|text| pulls::parse_bandwidth(text).is_none()) {
+    if value.is_some_and(|text| nodes::parse_bandwidth(text).is_none()) {
         let hint = "give bytes per second, such as 500Mi";
         report.add(format!("metadata.annotations[{key:?}]"), "is not a positive quantity", hint);
     }

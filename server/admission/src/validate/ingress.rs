@@ -8,7 +8,7 @@ use boss_proto::{
     v1::{HttpIngressPath, Ingress, IngressBackend},
 };
 
-use crate::admission::checks::Report;
+use crate::Report;
 
 pub(crate) fn check(stored: Option<&Ingress>, ingress: &Ingress, report: &mut Report) {
     let Some(spec) = &ingress.spec else { return };

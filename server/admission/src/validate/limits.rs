@@ -7,7 +7,7 @@ use boss_proto::{
 };
 
 use super::Report;
-use crate::admission::limits::bounds::{amounts, quantities};
+use crate::limits::bounds::{amounts, quantities};
 
 /// The maximum number of items, which is enough to express any range.
 const ITEMS_MAX: usize = 16;

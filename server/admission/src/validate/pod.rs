@@ -34,7 +34,7 @@ use boss_proto::{
 };
 
 use super::{Report, check_conditions};
-use crate::admission::priority::check_preemption_policy;
+use crate::priority::check_preemption_policy;
 
 /// Validates a new or updated pod. An unchanged spec is not validated again, so an admitted pod
 /// stays valid.
@@ -254,7 +254,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         hibernation: stored.hibernation.clone(),
         move_request: stored.move_request.clone(),
         queue: stored.queue.clone(),
-        containers: crate::admission::snapshots::before_restore(stored, new),
+        containers: crate::snapshots::before_restore(stored, new),
         ..new.clone()
     };
     if *stored != immutable_fields {
@@ -365,7 +365,7 @@ fn check_lifetime(spec: &PodSpec, report: &mut Report) {
         report.add("spec.restartLimit", "applies only to the restart policy OnFailure", hint);
     }
     report.check_value::<RunState>("spec.runState", &spec.run_state);
-    crate::admission::lifetime::check(spec, report);
+    crate::lifetime::check(spec, report);
     report.check_value::<OnPartition>("spec.onPartition", &spec.on_partition);
     check_preemption_policy("spec.preemptionPolicy", &spec.preemption_policy, report);
     if !spec.priority_class_name.is_empty() {

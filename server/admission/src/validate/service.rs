@@ -9,7 +9,7 @@ use boss_proto::{
 };
 
 use super::{Report, has_node_ports};
-use crate::admission::services::PORTS_MAX;
+use crate::services::PORTS_MAX;
 
 /// The maximum length of an IANA service name.
 const PORT_NAME_LEN_MAX: usize = 15;

@@ -11,9 +11,9 @@ use boss_proto::{
     v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, StorageAmount},
 };
 use boss_raft::state::feasible::claims::requested_bytes;
+use boss_server_objects::schedule::Schedule;
 
 use super::Report;
-use crate::schedule::Schedule;
 
 pub(crate) fn check_class(class: &boss_proto::v1::StorageClass, report: &mut Report) {
     if !matches!(class.reclaim_policy.as_str(), "Delete" | "Retain") {

@@ -11,7 +11,7 @@ use super::{
     webhook::{CONDITIONS_MAX, check_choice, check_rule},
     workload::check_labels,
 };
-use crate::admission::{
+use crate::{
     Report,
     webhooks::{bindings::without_names, program::Program},
 };

@@ -10,7 +10,7 @@ use boss_schema::Expression;
 use http::Uri;
 
 use super::workload::check_labels;
-use crate::admission::{Report, webhooks::VARIABLES};
+use crate::{Report, webhooks::VARIABLES};
 
 /// The maximum number of webhooks in one configuration.
 const WEBHOOKS_MAX: usize = 256;

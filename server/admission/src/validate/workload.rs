@@ -14,9 +14,9 @@ use boss_proto::{
         PodTemplateSpec, ReplicaSetSpec, RollingUpdate,
     },
 };
+use boss_server_objects::schedule::{BadSchedule, Schedule};
 
 use super::{Report, pod};
-use crate::schedule::{BadSchedule, Schedule};
 
 pub(super) const TEMPLATE: &str = "spec.template";
 

@@ -51,7 +51,7 @@ pub(super) fn find<'v>(
 }
 
 /// Returns the policy that a binding names.
-pub(in crate::admission) fn policy_of<'v>(
+pub(crate) fn policy_of<'v>(
     view: &'v View,
     binding: &ValidatingAdmissionPolicyBindingSpec,
 ) -> Option<&'v ValidatingAdmissionPolicySpec> {
@@ -60,7 +60,7 @@ pub(in crate::admission) fn policy_of<'v>(
 }
 
 /// Returns the part of a rule that webhooks have too.
-pub(in crate::admission) fn without_names(rule: &NamedRule) -> WebhookRule {
+pub(crate) fn without_names(rule: &NamedRule) -> WebhookRule {
     let NamedRule { operations, api_groups, api_versions, resources, scope, .. } = rule.clone();
     WebhookRule { operations, api_groups, api_versions, resources, scope }
 }
@@ -110,7 +110,7 @@ impl Review<'_> {
 }
 
 /// Returns the kind of a policy's parameters, if the cluster serves it.
-pub(in crate::admission) fn param_kind(view: &View, kind: &ParamKind) -> Option<Kind> {
+pub(crate) fn param_kind(view: &View, kind: &ParamKind) -> Option<Kind> {
     Version::find(view, &kind.api_version, &kind.kind).as_ref().map(Version::kind)
 }
 

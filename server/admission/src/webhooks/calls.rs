@@ -11,10 +11,11 @@ use std::{
 use boss_proto::{ids::Uid, v1::WebhookEndpoint};
 use boss_raft::state::Digest;
 use boss_schema::{Expression, ExpressionError};
+use boss_server_access::error::Refusal;
 use prost::Message;
 use serde_json::Value;
 
-use crate::admission::{LeaderInputs, Refusal};
+use crate::LeaderInputs;
 
 /// The variables of a match condition.
 pub(crate) const VARIABLES: [&str; 3] = ["object", "oldObject", "request"];
@@ -22,17 +23,19 @@ pub(crate) const VARIABLES: [&str; 3] = ["object", "oldObject", "request"];
 const CONDITIONS_MAX: usize = 1_024;
 
 /// One call of a webhook.
-pub(crate) struct Call {
+pub struct Call {
     /// The webhook's name, for errors and limits.
-    pub(crate) name: String,
-    pub(crate) endpoint: WebhookEndpoint,
-    pub(crate) timeout: Duration,
+    pub name: String,
+    /// The URL or Service to call.
+    pub endpoint: WebhookEndpoint,
+    /// The time limit of the whole call.
+    pub timeout: Duration,
     /// An `AdmissionReview` or a `ConversionReview`, without `request.uid`.
-    pub(crate) review: Value,
+    pub review: Value,
 }
 
 /// The `response` of a review, or the reason why the call failed.
-pub(crate) type Response = Result<Arc<Value>, String>;
+pub type Response = Result<Arc<Value>, String>;
 
 /// The responses that admission has received for one request, and the calls that it still needs.
 #[derive(Default)]
@@ -45,13 +48,14 @@ pub struct Calls {
 }
 
 impl Calls {
-    pub(crate) fn new(conditions: Conditions) -> Self {
+    /// Starts the calls of one request, with a shared cache of match conditions.
+    pub fn new(conditions: Conditions) -> Self {
         Self { conditions, ..Self::default() }
     }
 
     /// Runs admission with these responses, and with the time and the uids of its first run, so
     /// that it builds the same reviews again.
-    pub(crate) fn replay<T>(
+    pub fn replay<T>(
         &self,
         inputs: LeaderInputs<'_>,
         admit: impl FnOnce(LeaderInputs<'_>) -> T,
@@ -85,15 +89,17 @@ impl Calls {
     }
 
     /// Takes the calls that the last run needed, by id.
-    pub(crate) fn take_needed(&mut self) -> BTreeMap<Digest, Call> {
+    pub fn take_needed(&mut self) -> BTreeMap<Digest, Call> {
         self.needed.take()
     }
 
-    pub(crate) fn insert(&mut self, id: Digest, response: Response) {
+    /// Records the response to a call, for the next run of admission.
+    pub fn insert(&mut self, id: Digest, response: Response) {
         self.responses.insert(id, response);
     }
 
-    pub(crate) fn has_responses(&self) -> bool {
+    /// Whether any webhook has been called.
+    pub fn has_responses(&self) -> bool {
         !self.responses.is_empty()
     }
 }
@@ -121,7 +127,7 @@ pub(crate) fn try_all<T>(
 
 /// A cache of compiled match conditions. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Conditions(Arc<Mutex<HashMap<String, Arc<Expression>>>>);
+pub struct Conditions(Arc<Mutex<HashMap<String, Arc<Expression>>>>);
 
 impl Conditions {
     pub(super) fn compile(&self, source: &str) -> Result<Arc<Expression>, ExpressionError> {

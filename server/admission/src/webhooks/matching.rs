@@ -28,10 +28,14 @@ const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// The operation of an `AdmissionReview`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
+    /// An object is created.
     Create,
+    /// An object is replaced or patched.
     Update,
+    /// An object is deleted.
     Delete,
+    /// A stream to a pod is opened.
     Connect,
 }
 
@@ -62,17 +66,17 @@ impl Match<'_> {
 }
 
 /// Whether the cluster has any admission webhook.
-pub(crate) fn are_configured(view: &View) -> bool {
+pub fn are_configured(view: &View) -> bool {
     configurations(view).next().is_some()
 }
 
 /// Whether the cluster has any admission webhook or any binding of a ValidatingAdmissionPolicy.
-pub(crate) fn has_reviewers(view: &View) -> bool {
+pub fn has_reviewers(view: &View) -> bool {
     are_configured(view) || view.list(Kind::ValidatingAdmissionPolicyBinding, None).next().is_some()
 }
 
 /// Whether a webhook or a bound policy has a rule for this operation on objects of this kind.
-pub(crate) fn any_rule_matches(view: &View, kind: Kind, operation: Operation) -> bool {
+pub fn any_rule_matches(view: &View, kind: Kind, operation: Operation) -> bool {
     !find(view, kind, operation, "").is_empty()
         || !bindings::find(view, kind, operation, "").is_empty()
 }

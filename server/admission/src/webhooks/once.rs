@@ -29,12 +29,12 @@ pub(super) fn record(object: &mut Object, webhooks: &BTreeSet<String>) {
 }
 
 /// Returns the name of a pod's first container.
-pub(in crate::admission) fn first_container(object: &Object) -> Option<String> {
+pub(crate) fn first_container(object: &Object) -> Option<String> {
     Some(Pod::from_object(object)?.spec.as_ref()?.containers.first()?.name.clone())
 }
 
 /// Keeps `submitted` the default container if a mutation has put another one before it.
-pub(in crate::admission) fn keep_default_container(object: &mut Object, submitted: String) {
+pub(crate) fn keep_default_container(object: &mut Object, submitted: String) {
     let Some(Body::Pod(pod)) = &mut object.body else { return };
     let Pod { metadata: Some(metadata), spec: Some(spec), .. } = &mut **pod else { return };
     if spec.containers.iter().skip(1).any(|container| container.name == submitted) {

@@ -11,6 +11,7 @@ use boss_proto::{
     limits::{POLICY_MESSAGE_BYTES_MAX, POLICY_WARNINGS_MAX},
     raft::v1::PolicyResult,
 };
+use boss_server_access::{audit::truncate, error::Refusal};
 use prost::Message;
 use serde_json::Value;
 
@@ -21,10 +22,7 @@ use super::{
     review::Review,
     versions::Version,
 };
-use crate::{
-    admission::{Refusal, custom::run_step},
-    audit::truncate,
-};
+use crate::custom::run_step;
 
 /// The prefix of a policy's name among the policy results of a write.
 pub(super) const SOURCE_PREFIX: &str = "validatingadmissionpolicy:";

@@ -28,7 +28,7 @@ type CompileError = (String, ExpressionError);
 
 /// The compiled expressions of a policy, in the order of its spec.
 #[derive(Default)]
-pub(in crate::admission) struct Program {
+pub(crate) struct Program {
     spec: ValidatingAdmissionPolicySpec,
     conditions: Vec<Expression>,
     variables: Vec<Expression>,
@@ -46,9 +46,7 @@ pub(super) enum Finding<'p> {
 
 impl Program {
     /// Returns the program of a policy, which is compiled on first use.
-    pub(in crate::admission) fn of(
-        spec: &ValidatingAdmissionPolicySpec,
-    ) -> Result<Arc<Self>, CompileError> {
+    pub(crate) fn of(spec: &ValidatingAdmissionPolicySpec) -> Result<Arc<Self>, CompileError> {
         let lock = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
         let key = spec.encode_to_vec();
         if let Some(program) = lock().get(&key) {

@@ -2,10 +2,9 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use boss_proto::manifest;
+use boss_server_access::error::Refusal;
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::admission::Refusal;
 
 /// A webhook's decision. Webhooks may send `null` for any field.
 #[derive(Deserialize)]

@@ -11,6 +11,11 @@ use boss_proto::{
     v1::{Object, Webhook},
 };
 use boss_raft::state::View;
+use boss_server_access::{
+    audit::truncate,
+    auth::{Identity, Role},
+    error::Refusal,
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -22,11 +27,6 @@ use super::{
     response::AdmissionResponse,
     token_volume,
     versions::Version,
-};
-use crate::{
-    admission::Refusal,
-    audit::truncate,
-    auth::{Identity, Role},
 };
 
 /// A request for which at least one webhook or bound policy has a rule.

@@ -8,10 +8,10 @@ use boss_kubernetes::{
 };
 use boss_proto::{defaults, kind::Kind, v1::Object};
 use boss_raft::state::View;
+use boss_server_access::error::Refusal;
 use serde_json::{Value, json};
 
 use super::Calls;
-use crate::admission::Refusal;
 
 /// A kind in one API version.
 #[derive(Clone)]

@@ -16,6 +16,12 @@ use boss_proto::{
     v1::{self, build_call, build_progress::Body},
 };
 use boss_raft::{WatchError, WatchFilter, state::rbac::Attributes};
+use boss_server_access::{
+    auth::Identity,
+    error::{Error, Refusal},
+};
+use boss_server_admission::authorize;
+use boss_server_registry::reads::Consistency;
 use bytes::Bytes;
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt,
@@ -27,12 +33,6 @@ use tokio_util::io::ReaderStream;
 use tonic::Status;
 
 use super::BuildsService;
-use crate::{
-    admission::{Refusal, authorize},
-    auth::Identity,
-    error::Error,
-    reads::Consistency,
-};
 
 /// The maximum number of steps whose output is read at once.
 const OUTPUTS_MAX: usize = 8;

@@ -4,18 +4,16 @@
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
 use boss_base::clock::Clock;
+use boss_server_access::{
+    audit::{Audit, Call, Subject},
+    auth::Identity,
+    error::{Error, status},
+};
 use http::{HeaderMap, Request, Response};
 use tonic::{Code, body::Body};
 
-use super::{Error, ListenerKind, source};
-use crate::{
-    api::{
-        permissions::{self, Access, FlowClass},
-        status,
-    },
-    audit::{Audit, Call, Subject},
-    auth::Identity,
-};
+use super::{ListenerKind, source};
+use crate::permissions::{self, Access, FlowClass};
 
 /// The maximum recorded length of an unknown method name.
 const METHOD_LEN_MAX: usize = 128;
@@ -128,7 +126,7 @@ fn percent_decode(text: &str) -> String {
 }
 
 /// Returns the gRPC name of a status code.
-pub(in crate::api) fn code_name(code: Code) -> &'static str {
+pub(crate) fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",

@@ -8,8 +8,13 @@ use std::{
     time::Duration,
 };
 
-use boss_base::{cached, tls::PeerInfo};
+use boss_base::{cached, metric_definitions::server as metric, tls::PeerInfo};
 use boss_raft::REVOKED_HEADER;
+use boss_server_access::{
+    auth::{self, Identity},
+    error::{Error, status},
+    flow_control::Permit,
+};
 use futures_util::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Request, Response};
 use tokio::sync::OwnedSemaphorePermit;
@@ -17,14 +22,8 @@ use tonic::{Code, body::Body};
 use tower::{Layer, Service};
 
 use super::{
-    Admitted, AuthorizeLayer, Error, ListenerKind, audit_calls::AuditedCall, credential_expiry,
+    Admitted, AuthorizeLayer, ListenerKind, audit_calls::AuditedCall, credential_expiry,
     incarnation, message_size, traces, unauthenticated::UnauthenticatedCalls,
-};
-use crate::{
-    api::status,
-    auth::{self, Identity},
-    flow_control::Permit,
-    metric_definitions as metric,
 };
 
 impl<S> Layer<S> for AuthorizeLayer {

@@ -6,10 +6,11 @@ use std::{
     time::Duration,
 };
 
+use boss_base::metric_definitions::server as metric;
 use metrics::{Counter, Histogram};
 use tonic::Code;
 
-use crate::{api::permissions, metric_definitions as metric};
+use crate::permissions;
 
 /// gRPC's codes are 0 to 16.
 const CODES: usize = 17;

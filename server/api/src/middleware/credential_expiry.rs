@@ -7,12 +7,11 @@ use std::{
 };
 
 use axum::body::HttpBody;
+use boss_server_access::error::{Error, status};
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Frame, SizeHint};
 use tonic::{Status, body::Body};
-
-use crate::{api::status, error::Error};
 
 /// A future that resolves with the error that ends the stream.
 pub(super) type EndSignal = Pin<Box<dyn Future<Output = Error> + Send>>;
@@ -63,10 +62,10 @@ fn trailers(error: &Error) -> HeaderMap {
 
 #[cfg(test)]
 mod tests {
+    use boss_server_access::auth;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::auth;
 
     struct PendingBody;
 

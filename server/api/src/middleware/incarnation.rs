@@ -7,15 +7,13 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwapOption;
-use boss_base::cached;
+use boss_base::{cached, metric_definitions::server as metric};
 use boss_proto::{
     ids::{ClusterId, Incarnation, Revision},
     life::{LIFE_HEADER, Life},
 };
+use boss_server_access::error::Error;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-
-use super::Error;
-use crate::metric_definitions as metric;
 
 static HEADER: HeaderName = HeaderName::from_static(LIFE_HEADER);
 

@@ -5,11 +5,11 @@ use boss_proto::{
     encoded::TOO_MANY_PARTS,
     limits::{HEADER_LIST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_PARTS_MAX},
 };
+use boss_server_access::error::{Error, status};
 use http::{HeaderMap, Response};
 use tonic::{Code, body::Body};
 
 use super::authorize::code_of;
-use crate::{api::status, error::Error};
 
 /// The overhead that HTTP/2 counts for each header, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 32;

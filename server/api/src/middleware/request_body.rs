@@ -17,13 +17,13 @@ use boss_proto::limits::{
     MESSAGE_WAIT_MAX, QUEUED_PER_SUBJECT_MAX, REQUEST_BYTES_MAX, WAITING_BYTES_MAX,
     WAITING_BYTES_PER_SUBJECT_MAX,
 };
+use boss_server_access::{auth::Identity, error::Error};
 use bytes::Bytes;
 use http::{Extensions, Request};
 use http_body::Frame;
 use tonic::{Status, body::Body};
 
-use super::{Error, message_size, source};
-use crate::auth::Identity;
+use super::{message_size, source};
 
 /// The largest message, including its gRPC frame header.
 const BYTES_MAX: usize = REQUEST_BYTES_MAX + 5;

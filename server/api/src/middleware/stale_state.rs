@@ -4,11 +4,9 @@
 use std::sync::Arc;
 
 use boss_raft::{ReadError, state::credentials::InvalidCredential};
+use boss_server_access::{auth, error::Error};
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-
-use super::Error;
-use crate::auth;
 
 /// The maximum number of requests waiting for a catch-up. Unauthenticated callers can trigger one,
 /// so further requests are rejected immediately.

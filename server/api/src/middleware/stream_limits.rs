@@ -9,12 +9,11 @@ use std::{
 use axum::body::HttpBody;
 use boss_base::shares::{Limits, Share, Shares};
 use boss_proto::limits::{HEALTH_CALLS_MAX, HEALTH_CALLS_PER_SOURCE_MAX};
+use boss_server_access::error::Error;
 use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
 use tonic::{Status, body::Body};
-
-use crate::error::Error;
 
 /// The limits for health requests. They are unauthenticated and may come from many addresses, but
 /// an occasional check must always get a response.
@@ -133,7 +132,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::api::permissions;
+    use crate::permissions;
 
     #[test]
     fn one_watch_more_than_the_limit_is_refused_and_other_subjects_are_not() {

@@ -6,6 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use boss_server_access::auth::Identity;
 use boss_trace::{Span, TraceContext};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Request, Response};
@@ -13,7 +14,6 @@ use http_body_util::BodyExt;
 use tonic::{Code, body::Body};
 
 use super::code_name;
-use crate::auth::Identity;
 
 /// An extension of an HTTP request, which the gateway passes on to the RPCs that it makes for it.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl Drop for HttpSpan {
 
 /// Serves an HTTP request in a span that ends with the response's headers. The URL is not recorded,
 /// because it can contain arguments and tokens.
-pub(crate) fn trace_http<B: 'static>(
+pub fn trace_http<B: 'static>(
     mut request: Request<B>,
     serve: impl FnOnce(Request<B>) -> BoxFuture<'static, Response<B>>,
 ) -> BoxFuture<'static, Response<B>> {

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use boss_proto::limits::NEWCOMERS_MAX;
+use boss_server_access::error::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::error::Error;
 
 /// The slots for unauthenticated requests on one server. Clones share them.
 #[derive(Clone)]

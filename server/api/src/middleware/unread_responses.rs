@@ -12,13 +12,11 @@ use boss_base::shares::{Limits, Share, Shares};
 use boss_proto::limits::{
     MESSAGE_BYTES_MAX, OBJECT_BYTES_MAX, UNREAD_BYTES_MAX, UNREAD_BYTES_PER_SUBJECT_MAX,
 };
+use boss_server_access::error::{Error, write};
 use bytes::Bytes;
 use http::Response;
 use http_body::Frame;
 use tonic::{Status, body::Body};
-
-use super::Error;
-use crate::writes;
 
 const GET: &str = "/boss.v1.Registry/Get";
 const LIST: &str = "/boss.v1.Registry/List";
@@ -88,7 +86,7 @@ impl ResponseBudget {
     fn refusal(&self) -> Error {
         if ![GET, LIST].contains(&self.method) {
             // The write may already be committed, so report its outcome as unknown.
-            return writes::Error::Unknown { retryable: false }.into();
+            return write::Error::Unknown { retryable: false }.into();
         }
         let problem = format!(
             "unread responses have reached the limit of {UNREAD_BYTES_PER_SUBJECT_MAX} bytes per caller or {UNREAD_BYTES_MAX} bytes in total on this server: read them first, or use another server"
@@ -136,6 +134,8 @@ impl HttpBody for PrefetchedBody {
 
 #[cfg(test)]
 mod tests {
+    use boss_server_access::error::write;
+
     use super::*;
 
     #[tokio::test]
@@ -153,7 +153,7 @@ mod tests {
             let refused = respond(method, OBJECT_BYTES_MAX + 1).await;
             assert!(matches!(refused, Err(Error::Exhausted(_))), "{refused:?}");
         }
-        let unknown = writes::Error::Unknown { retryable: false };
+        let unknown = write::Error::Unknown { retryable: false };
         for method in [PATCH, APPLY, TXN] {
             assert_eq!(respond(method, OBJECT_BYTES_MAX + 1).await, Err(unknown.clone().into()));
         }

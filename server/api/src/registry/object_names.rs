@@ -9,9 +9,9 @@ use boss_proto::{
     v1::{Object, ObjectKey, TxnOperation, TxnRequest, txn_operation::Operation},
     wire::Wire,
 };
+use boss_server_access::audit::object_name;
+use boss_server_admission::DEFAULT_NAMESPACE;
 use serde::Deserialize;
-
-use crate::{admission::DEFAULT_NAMESPACE, audit::object_name};
 
 pub(super) fn key(key: Option<&ObjectKey>) -> String {
     key.map_or_else(String::new, |key| from_kind_name(&key.kind, &key.namespace, &key.name))

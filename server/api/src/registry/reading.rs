@@ -15,21 +15,20 @@ use boss_proto::{
     wire::Wire,
 };
 use boss_raft::state::View;
+use boss_server_access::{
+    auth::Identity,
+    error::{Error, Refusal, read, status::to_status},
+};
+use boss_server_registry::reads::{
+    self, Consistency, Delivery, GetQuery, ListQuery, Reads, WatchQuery,
+};
 use futures_util::{Stream, StreamExt};
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::super::status::to_status;
-use crate::error::Error;
-use crate::{
-    admission::Refusal,
-    auth::Identity,
-    reads::{self, Consistency, Delivery, GetQuery, ListQuery, Reads, WatchQuery},
-};
-
 /// The response stream of a watch.
-pub(super) type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+pub(crate) type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
 
 pub(super) async fn get(
     reads: &Reads,
@@ -127,7 +126,7 @@ pub(super) async fn watch(
             .and_then(|delivery| to_message(&stream_reads, delivery))
             .map_err(|error| to_status(&error.into()))
     });
-    let stopped = to_status(&reads::Error::ShuttingDown.into());
+    let stopped = to_status(&read::Error::ShuttingDown.into());
     let shutdown = futures_util::stream::once(std::future::ready(Err(stopped)));
     Ok(Box::pin(deliveries.take_until(stopping.cancelled_owned()).chain(shutdown)))
 }
@@ -140,7 +139,7 @@ async fn await_definition(reads: &Reads, kind: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn list_query(request: ListRequest) -> Result<ListQuery, Refusal> {
+pub(crate) fn list_query(request: ListRequest) -> Result<ListQuery, Refusal> {
     let consistency = Consistency::from_proto(request.consistency(), request.min_revision);
     let at = request.at_revision.map(Revision);
     let count_remaining = request.count_remaining;
@@ -152,7 +151,7 @@ fn list_query(request: ListRequest) -> Result<ListQuery, Refusal> {
     Ok(ListQuery { kind, namespace, selector, limit, page_token, consistency, at, count_remaining })
 }
 
-fn watch_query(request: WatchRequest) -> Result<WatchQuery, Refusal> {
+pub(crate) fn watch_query(request: WatchRequest) -> Result<WatchQuery, Refusal> {
     let WatchRequest { kind, namespace, label_selector, field_selector, from_revision, name } =
         request;
     let (kind, selector) = reads::parse_selection(&kind, &label_selector, &field_selector)?;
@@ -173,7 +172,7 @@ fn check_namespace(kind: Kind, namespace: String) -> Result<Option<String>, Refu
     }
 }
 
-fn to_message(reads: &Reads, delivery: Delivery) -> Result<WatchResponse, reads::Error> {
+fn to_message(reads: &Reads, delivery: Delivery) -> Result<WatchResponse, read::Error> {
     let body = match delivery {
         Delivery::Event { kind, record, revision } => {
             let object = reads.encode_for_reader(&record)?;
@@ -184,18 +183,6 @@ fn to_message(reads: &Reads, delivery: Delivery) -> Result<WatchResponse, reads:
         }
     };
     Ok(WatchResponse { body: Some(body) })
-}
-
-/// Fuzzing entry point: parses encoded list and watch requests, with their selectors, page tokens
-/// and start revisions.
-#[cfg(any(test, fuzzing))]
-pub fn fuzz_requests(input: &[u8]) {
-    if let Ok(request) = ListRequest::decode(input) {
-        drop(list_query(request));
-    }
-    if let Ok(request) = WatchRequest::decode(input) {
-        drop(watch_query(request));
-    }
 }
 
 // The only values are linearizable and local. An unknown number decodes as 0, which must be the

@@ -11,14 +11,14 @@ use boss_proto::{
     limits::STREAM_WRITES_IN_FLIGHT_MAX,
     v1::{StreamedResult, StreamedWrite, streamed_result::Outcome, streamed_write::Operation},
 };
-use tonic::Code;
-
-use super::object_names;
-use crate::{
-    api::middleware::code_name,
+use boss_server_access::{
     audit::{Audit, Call, truncate_subject},
     auth::Identity,
 };
+use tonic::Code;
+
+use super::object_names;
+use crate::middleware::code_name;
 
 /// The maximum number of pending writes tracked for a stream: the leader's read-ahead, plus those
 /// in buffers.

@@ -18,21 +18,21 @@ use boss_raft::{
     ApplyVersion,
     state::{Digest, View, rbac::Attributes},
 };
+use boss_server_access::error::{Error, status::to_refusal};
+use boss_server_admission::{Write, authorize};
+use boss_server_objects::derived_pod::{self, Derivation};
+use boss_server_registry::{
+    reads::Consistency,
+    writes::{IncomingWrite, Reply, ReplyWithWarnings},
+};
+use boss_server_sessions::waking::{self, IfHibernated};
 use futures_util::future::join_all;
 use prost::Message;
 use serde_json::{Value, json};
 use tonic::Code;
 
 use super::{SandboxCall, WAIT_TIMEOUT, new_request_id, request_id_reused, uid_of};
-use crate::{
-    admission::{Write, authorize},
-    api::registry::unexpected_reply,
-    derived_pod::{self, Derivation},
-    error::{Error, status::to_refusal},
-    reads::Consistency,
-    sessions::waking::{self, IfHibernated},
-    writes::{IncomingWrite, Reply, ReplyWithWarnings},
-};
+use crate::registry::unexpected_reply;
 
 /// How long the snapshots of an interrupted fork remain for a retry.
 const SNAPSHOT_TTL_SECONDS: u32 = 900;

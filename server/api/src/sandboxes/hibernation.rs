@@ -9,15 +9,13 @@ use boss_proto::{
     v1::{self, Pod, SandboxResponse},
 };
 use boss_raft::state::{Digest, View, rbac::Attributes};
+use boss_server_access::error::Error;
+use boss_server_admission::{Write, authorize};
+use boss_server_registry::reads::Consistency;
+use boss_server_sessions::waking::{self, IfHibernated};
 use serde_json::{Value, json};
 
 use super::{SandboxCall, WAIT_TIMEOUT, request_id_reused, uid_of};
-use crate::{
-    admission::{Write, authorize},
-    error::Error,
-    reads::Consistency,
-    sessions::waking::{self, IfHibernated},
-};
 
 impl SandboxCall<'_> {
     pub(super) async fn hibernate(

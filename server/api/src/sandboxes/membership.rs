@@ -4,11 +4,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use boss_proto::{intent::PodPhase, key::Key, kind::Kind, streams::EnforceNetwork, v1};
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_objects::network_policy::peers::group_members;
+use boss_server_registry::reads::Consistency;
 use futures_util::future::join_all;
 use tonic::Request;
 
 use super::SandboxesService;
-use crate::{auth::Identity, error::Error, network_policy::group_members, reads::Consistency};
 
 /// A node that is unreachable learns of the member when it reconnects.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 
 use boss_proto::{network_groups, object::Resource, streams, v1};
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Error;
+use boss_server_admission::{Write, authorize};
+use boss_server_objects::network_policy::peers;
+use boss_server_registry::reads::Consistency;
 use tonic::{Code, Status};
 
 use super::{SandboxCall, membership, new_request_id};
-use crate::{
-    admission::{Write, authorize},
-    error::Error,
-    network_policy,
-    reads::Consistency,
-};
 
 /// How often an update is repeated after another write to the pod, such as a status report.
 const CONFLICTS_MAX: usize = 16;
@@ -40,7 +38,7 @@ impl SandboxCall<'_> {
         })?;
         let view = self.view();
         if !network_groups::of(&pod).is_empty()
-            && let Some(address) = network_policy::address(&view, &pod)
+            && let Some(address) = peers::address(&view, &pod)
         {
             membership::wait_for_nodes(
                 self.service,

@@ -9,11 +9,13 @@ use boss_proto::{
     resize::{self, Size},
     v1::{self, ResourceList, Resources},
 };
+use boss_server_access::error::Error;
+use boss_server_admission::Write;
+use boss_server_registry::reads::Consistency;
 use serde_json::json;
 use tonic::{Code, Status};
 
 use super::{SandboxCall, new_request_id, uid_of};
-use crate::{admission::Write, error::Error, reads::Consistency};
 
 /// How often a write is repeated after another write to the pod, such as a status report.
 const CONFLICTS_MAX: usize = 16;

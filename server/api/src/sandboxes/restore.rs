@@ -12,10 +12,12 @@ use boss_proto::{
     v1::{self, Pod, RestoreSandboxRequest, RestoreSandboxResponse},
 };
 use boss_raft::state::View;
+use boss_server_access::error::Error;
+use boss_server_admission::Write;
+use boss_server_objects::derived_pod::restore_blocker;
 use serde_json::json;
 
 use super::{SandboxCall, WAIT_TIMEOUT, request_id_reused, uid_of};
-use crate::{admission::Write, derived_pod::restore_blocker, error::Error};
 
 /// How long to wait for the pod to stop, beyond its grace period.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);

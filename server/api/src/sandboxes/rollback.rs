@@ -5,14 +5,12 @@ use boss_proto::{
     v1::{self, RestoreSandboxRequest},
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::error::Error;
+use boss_server_admission::{Write, authorize};
+use boss_server_objects::snapshots::rollback::{self, ROLLBACK};
 use serde_json::json;
 
 use super::SandboxCall;
-use crate::{
-    admission::{Write, authorize},
-    controllers::workloads::lifetimes::rollback::{self, ROLLBACK},
-    error::Error,
-};
 
 impl SandboxCall<'_> {
     /// Whether the name is that of a StorageSnapshot. A PodSnapshot takes precedence.

@@ -6,21 +6,14 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::v1::{CreateTokenResponse, ExchangeTokenRequest, login_server::Login};
+use boss_server_access::{audit::Subject, auth::oidc::Provider, error::Error};
+use boss_server_membership::token_issuer::{self as issue, Audience, Issuer};
+use boss_server_registry::reads::{Consistency, Reads};
 use tonic::{Request, Response, Status};
-
-use super::{
-    Error,
-    issue::{self, Audience, Issuer},
-};
-use crate::{
-    audit::Subject,
-    auth::oidc::Provider,
-    reads::{Consistency, Reads},
-};
 
 /// Serves logins.
 #[derive(Clone)]
-pub struct LoginService {
+pub(crate) struct LoginService {
     reads: Reads,
     issuer: Issuer,
     clock: Arc<dyn Clock>,

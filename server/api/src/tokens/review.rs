@@ -7,14 +7,14 @@ use boss_proto::{
     v1::{ReviewTokenRequest, ReviewTokenResponse},
 };
 use boss_raft::state::rbac::Attributes;
-
-use super::TokensService;
-use crate::{
-    admission::authorize,
+use boss_server_access::{
     auth::{self, Identity},
     error::Error,
-    reads::Consistency,
 };
+use boss_server_admission::authorize;
+use boss_server_registry::reads::Consistency;
+
+use super::TokensService;
 
 /// Each audience costs one signature check.
 const AUDIENCES_MAX: usize = 32;

@@ -7,17 +7,15 @@ use boss_proto::{
     v1::{CreateSandboxTokenRequest, CreateSandboxTokenResponse},
 };
 use boss_raft::state::credentials::Target;
-
-use super::{
-    Error, TokensService,
-    issue::{self, Audience},
-    lifetime,
-};
-use crate::{
-    admission::check_port_access,
+use boss_server_access::{
     auth::{Identity, Method, Role, Scope},
-    reads::Consistency,
+    error::Error,
 };
+use boss_server_admission::check_port_access;
+use boss_server_membership::token_issuer::{self as issue, Audience};
+use boss_server_registry::reads::Consistency;
+
+use super::{TokensService, lifetime};
 
 pub(super) fn key_of(request: &CreateSandboxTokenRequest) -> Key {
     let kind = if request.is_service { Kind::Service } else { Kind::Pod };

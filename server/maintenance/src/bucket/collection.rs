@@ -21,11 +21,8 @@ use boss_proto::{
     v1::{PodSnapshot, StorageSnapshot},
 };
 use boss_raft::state::{Record, View};
-
-use crate::{
-    bucket::{Storage, snapshot_uids},
-    controllers::leader::{Leader, Write},
-};
+use boss_server_controller::{Leader, Write};
+use boss_server_registry::bucket::{Storage, snapshot_uids};
 
 /// Collects the bucket's garbage during one term.
 pub(super) struct Collector {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use boss_proto::{hibernation, key::Key, kind::Kind, storage_snapshots::Phase, v1::Pod};
 use boss_raft::state::View;
+use boss_server_objects::moves::FOR_POD;
 
 use super::collection::{in_bucket, phase_in_bucket};
-use crate::controllers::workloads::moves::FOR_POD;
 
 /// Interim backups take at most this fraction of the time, so those of a large registry are rarer.
 const TIME_DIVISOR: u32 = 100;

@@ -1,9 +1,10 @@
 //! Tests of event retention by age and by count.
 
 use boss_proto::v1::{Namespace, Object, ObjectMeta};
+use boss_server_controller::conditions::timestamp;
+use boss_server_fixtures::registry_of;
 
 use super::*;
-use crate::controllers::{conditions::timestamp, testing::registry_of};
 
 fn event(namespace: &str, number: usize, seen_seconds: u64) -> Object {
     let metadata = ObjectMeta {

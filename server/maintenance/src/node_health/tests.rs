@@ -4,6 +4,7 @@ use boss_proto::{
     object::Resource,
     v1::{NodeStatus, ObjectMeta},
 };
+use boss_server_controller::conditions::status;
 
 use super::*;
 
@@ -107,7 +108,7 @@ impl Cluster {
         };
         let nodes: Vec<Node> = self.nodes.iter().map(updated_node).collect();
         let letter = |node: &Node| match ["Ready", EVICTION_DELAYED]
-            .map(|name| conditions::status(conditions_of(node), name))
+            .map(|name| status(conditions_of(node), name))
         {
             ["True", ""] => 'r',
             ["Unknown", "True"] => 'd',

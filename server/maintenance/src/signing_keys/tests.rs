@@ -1,9 +1,9 @@
 //! Tests of when keys are created, retired and removed.
 
 use boss_proto::v1::Object;
+use boss_server_fixtures::registry_of;
 
 use super::*;
-use crate::controllers::testing::registry_of;
 
 const NOW: u64 = 1_800_000_000;
 const DAY: u64 = 24 * 3_600;
@@ -16,8 +16,8 @@ fn key(name: &str, active_from: u64, removed_from: Option<u64>, is_requested: bo
     };
     let metadata = Some(ObjectMeta { name: name.to_owned(), annotations, ..ObjectMeta::default() });
     let spec = SigningKeySpec {
-        active_from: Some(timestamp(active_from)),
-        removed_from: removed_from.map(timestamp),
+        active_from: Some(timestamp_at(active_from)),
+        removed_from: removed_from.map(timestamp_at),
         ..SigningKeySpec::default()
     };
     SigningKey { metadata, spec: Some(spec), ..SigningKey::default() }.into_object()

@@ -15,8 +15,7 @@ use boss_proto::{
     v1::NodeScope,
 };
 use boss_raft::state::credentials;
-
-use crate::auth::{Principal, Role};
+use boss_server_access::auth::{Principal, Role};
 
 /// The reason why a certificate request is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -12,6 +12,7 @@ use boss_proto::{
     },
 };
 use boss_raft::state::credentials::lineage;
+use boss_server_objects::timestamp_at;
 use bytes::Bytes;
 use pbjson_types::Timestamp;
 
@@ -154,7 +155,7 @@ pub(crate) fn with_request(
         status: "True".to_owned(),
         reason: "Policy".to_owned(),
         message: format!("{requested_by} is allowed the name {node} and requests nothing else"),
-        last_transition_time: Some(timestamp(now_s)),
+        last_transition_time: Some(timestamp_at(now_s)),
         observed_generation: 0,
     }];
     record
@@ -267,7 +268,7 @@ pub(crate) fn in_lineage<'a>(
 }
 
 /// Returns all recorded certificates of the node, oldest first.
-pub(crate) fn issued(record: &CertificateSigningRequest) -> &[IssuedCertificate] {
+pub fn issued(record: &CertificateSigningRequest) -> &[IssuedCertificate] {
     record
         .status
         .as_ref()
@@ -293,10 +294,6 @@ fn new_record(node: &NodeName) -> CertificateSigningRequest {
         ..ObjectMeta::default()
     };
     CertificateSigningRequest { metadata: Some(metadata), ..CertificateSigningRequest::default() }
-}
-
-fn timestamp(now_s: u64) -> Timestamp {
-    Timestamp { seconds: i64::try_from(now_s).unwrap_or(i64::MAX), nanos: 0 }
 }
 
 #[cfg(test)]

@@ -4,26 +4,27 @@
 
 use std::{sync::Arc, time::Duration};
 
-use boss_base::tls::{self, OpenConnections};
+use boss_base::{
+    metric_definitions::server::CERTIFICATE_REVOKED,
+    tls::{self, OpenConnections},
+};
 use boss_raft::{Handle, RevocationReport, state::credentials::lineage};
-use tokio::sync::watch;
-
-use crate::{
+use boss_server_access::{
     auth::{AccessChanges, Authenticator},
     error::Error,
-    metric_definitions::CERTIFICATE_REVOKED,
 };
+use tokio::sync::watch;
 
 /// The interval between checks of whether the other servers accept this server's certificate again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether this server's certificate is revoked, and why. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RevocationStatus(watch::Sender<Option<Arc<str>>>);
+pub struct RevocationStatus(watch::Sender<Option<Arc<str>>>);
 
 impl RevocationStatus {
     /// Returns the error for clients if this server's certificate is revoked.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), Error> {
         match &*self.0.borrow() {
             None => Ok(()),
             Some(reason) => Err(Error::Unavailable(format!("{reason}: ask another server"))),
@@ -31,12 +32,12 @@ impl RevocationStatus {
     }
 
     /// Returns the reason if this server's certificate is revoked.
-    pub(crate) fn reason(&self) -> Option<Arc<str>> {
+    pub fn reason(&self) -> Option<Arc<str>> {
         self.0.borrow().clone()
     }
 
     /// Waits until the certificate is revoked, and returns the error for open streams.
-    pub(crate) async fn until_revoked(&self) -> Error {
+    pub async fn until_revoked(&self) -> Error {
         let mut receiver = self.0.subscribe();
         loop {
             if let Err(refusal) = self.check() {
@@ -60,21 +61,27 @@ impl RevocationStatus {
 }
 
 /// The task that keeps a [`RevocationStatus`] up to date.
-pub(crate) struct RevocationWatcher {
-    pub(crate) revocation_status: RevocationStatus,
-    pub(crate) identity: tls::Identity,
-    pub(crate) authenticator: Authenticator,
-    pub(crate) access_changes: AccessChanges,
-    pub(crate) raft: Handle,
+pub struct RevocationWatcher {
+    /// Receives the result of each check.
+    pub revocation_status: RevocationStatus,
+    /// This server's certificate.
+    pub identity: tls::Identity,
+    /// Checks certificates against the revocations.
+    pub authenticator: Authenticator,
+    /// Signals when a revocation may have changed.
+    pub access_changes: AccessChanges,
+    /// Provides the registry.
+    pub raft: Handle,
     /// The peer connections that other servers opened. `outbound` holds those that this server
     /// opened.
-    pub(crate) inbound: OpenConnections,
-    pub(crate) outbound: OpenConnections,
+    pub inbound: OpenConnections,
+    /// The peer connections that this server opened.
+    pub outbound: OpenConnections,
 }
 
 impl RevocationWatcher {
     /// Makes peer connections check their certificates against the registry's revocations.
-    pub(crate) fn enable_revocation_checks(&self) {
+    pub fn enable_revocation_checks(&self) {
         for connections in [&self.inbound, &self.outbound] {
             let authenticator = self.authenticator.clone();
             connections.set_validator(move |certificate| {
@@ -85,7 +92,7 @@ impl RevocationWatcher {
 
     /// Re-evaluates the status whenever a revocation is added, another server reports one, or this
     /// server's certificate changes.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         let mut revocations = self.access_changes.revocations();
         let mut reports = self.raft.revoked();
         let mut identities = self.identity.changes();

@@ -9,8 +9,7 @@ use boss_proto::{
     limits::AUTHORITIES_MAX,
     v1::{ControlPlaneSpec, SetTrustRequest, TrustResponse, TrustedAuthority},
 };
-
-use crate::error::Error;
+use boss_server_access::error::Error;
 
 /// The holders of certificates, by the id of the issuing CA.
 pub(crate) type HoldersByCa = BTreeMap<String, Vec<String>>;

@@ -9,10 +9,12 @@ use boss_proto::{
         Subject as BindingSubject,
     },
 };
+use boss_server_access::auth::AUTHENTICATED_GROUP;
+use boss_server_admission::impersonation::check;
+use boss_server_fixtures::registry_of;
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::*;
-use crate::controllers::testing::registry_of;
 
 const VERBS: [&str; 4] = ["impersonate", "create", "get", "*"];
 const RESOURCES: [&str; 7] = [
@@ -84,7 +86,7 @@ fn binding(namespace: &str, role: &str) -> Object {
 }
 
 fn eve() -> Identity {
-    Identity { groups: vec![auth::AUTHENTICATED_GROUP.into()], ..Identity::for_tests("eve") }
+    Identity { groups: vec![AUTHENTICATED_GROUP.into()], ..Identity::for_tests("eve") }
 }
 
 /// The reference model: returns whether a rule in one of `namespaces` literally grants the request.
@@ -116,7 +118,7 @@ proptest! {
         let groups: Vec<String> = groups.into_iter().map(str::to_owned).collect();
         let is_allowed = grants(&rules, &[""], "impersonate", &["users"], name)
             && groups.iter().all(|group| grants(&rules, &[""], "impersonate", &["groups"], group));
-        prop_assert_eq!(impersonation::check(&view, &eve(), name, &groups).is_ok(), is_allowed);
+        prop_assert_eq!(check(&view, &eve(), name, &groups).is_ok(), is_allowed);
         let result = user_subject(&view, &eve(), TokenUser { name: name.into(), groups: groups.clone() });
         prop_assert_eq!(result.is_ok(), is_allowed);
         if let Ok(subject) = result {
@@ -131,7 +133,7 @@ proptest! {
             prop_assert_eq!((&*subject.name, subject.groups), ("system:serviceaccount:a:bot", service_account_groups("a")));
         }
         let is_allowed = grants(&rules, &["", "a"], "impersonate", &["serviceaccounts"], "bot");
-        prop_assert_eq!(impersonation::check(&view, &eve(), "system:serviceaccount:a:bot", &[]).is_ok(), is_allowed);
+        prop_assert_eq!(check(&view, &eve(), "system:serviceaccount:a:bot", &[]).is_ok(), is_allowed);
     }
 }
 

@@ -12,15 +12,15 @@ use boss_proto::{
 };
 use boss_raft::state::View;
 
-use crate::sessions::builds::may_run_build;
+use crate::builds::may_run_build;
 
 /// Whether every pod may use the image.
-pub(crate) fn is_public(image: &IndexedImage) -> bool {
+pub fn is_public(image: &IndexedImage) -> bool {
     !image.private && matches!(Origin::of(image), Some(Origin::Registry | Origin::Import))
 }
 
 /// Returns the scope of an image that is first used in this namespace.
-pub(crate) fn scope(view: &View, image: &IndexedImage, namespace: &str) -> Option<String> {
+pub fn scope(view: &View, image: &IndexedImage, namespace: &str) -> Option<String> {
     if is_public(image) {
         return Some(PUBLIC_SCOPE.to_owned());
     }
@@ -28,7 +28,7 @@ pub(crate) fn scope(view: &View, image: &IndexedImage, namespace: &str) -> Optio
 }
 
 /// Returns a pod or a build for which the node needs the image.
-pub(crate) fn user(view: &View, node: &NodeName, image: &IndexedImage) -> Option<Key> {
+pub fn user(view: &View, node: &NodeName, image: &IndexedImage) -> Option<Key> {
     let origin = Origin::of(image)?;
     let is_namespaced = matches!(origin, Origin::PodSnapshot | Origin::StorageSnapshot);
     let is_visible = |key: &Key| !is_namespaced || key.namespace == image.namespace;
@@ -45,12 +45,7 @@ pub(crate) fn user(view: &View, node: &NodeName, image: &IndexedImage) -> Option
 }
 
 /// Whether a pod names the image, or a snapshot on top of it.
-pub(crate) fn is_used_by(
-    view: &View,
-    namespace: &str,
-    pod: &PodSpec,
-    image: &IndexedImage,
-) -> bool {
+pub fn is_used_by(view: &View, namespace: &str, pod: &PodSpec, image: &IndexedImage) -> bool {
     let contents = || {
         snapshots::used_by(pod).filter_map(|name| {
             let record = view.get(&Key::new(Kind::PodSnapshot, namespace, name))?;
@@ -88,9 +83,9 @@ fn is_same_repository(one: &str, other: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use boss_proto::v1::{Container, ImageVolume, Volume};
+    use boss_server_fixtures::registry_of;
 
     use super::*;
-    use crate::controllers::testing::registry_of;
 
     #[test]
     fn a_pod_gives_access_only_to_the_repositories_and_snapshots_that_it_names() {

@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 
-use boss_gateway::proxy::{Endpoint, Protocol, ingress::Backend};
 use boss_proto::{
     intent::{NetworkMode, SandboxClass},
     key::Key,
@@ -11,13 +10,14 @@ use boss_proto::{
     object::Resource,
     v1::{PodSpec, Service, ServicePort},
 };
+use boss_proxy::{Endpoint, Protocol, ingress::Backend};
 use boss_raft::state::View;
 
 /// The maximum number of endpoints that one request tries.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Returns up to `ATTEMPTS_MAX` ready endpoints, starting at a random one.
-pub(crate) fn choose(view: &View, backend: &Backend, caller: &str, random: u64) -> Vec<Endpoint> {
+pub fn choose(view: &View, backend: &Backend, caller: &str, random: u64) -> Vec<Endpoint> {
     let service =
         view.get(&backend.service).and_then(|record| Service::from_object(&record.object));
     let Some(Service { spec: Some(spec), status: Some(status), .. }) = service else {
@@ -50,7 +50,7 @@ pub(crate) fn choose(view: &View, backend: &Backend, caller: &str, random: u64) 
 }
 
 /// Returns a port at a pod's own address.
-pub(crate) fn endpoint(
+pub fn endpoint(
     view: &View,
     key: &Key,
     port: u16,
@@ -83,7 +83,8 @@ fn has_own_network(spec: &PodSpec) -> bool {
         && spec.network.as_ref().is_some_and(|network| network.mode == NetworkMode::Nat.as_str())
 }
 
-pub(crate) fn declares_port(spec: &PodSpec, port: u16) -> bool {
+/// Whether a container of the pod declares this TCP port.
+pub fn declares_port(spec: &PodSpec, port: u16) -> bool {
     let mut ports =
         spec.containers.iter().chain(&spec.init_containers).flat_map(|container| &container.ports);
     ports.any(|declared| {

@@ -9,16 +9,16 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View, feasible::selects};
 
-use super::{has_own_network, peers::Peer, policies_selecting};
+use super::{has_own_network, peers::Peer, rules::policies_selecting};
 
 /// Whether the pod is an unclaimed member of a warm pool.
-pub(super) fn is_unclaimed(pod: &Record) -> bool {
+pub(crate) fn is_unclaimed(pod: &Record) -> bool {
     pod.is_pod_matching(|pod| pod.labels.get(TEMPLATE_LABEL).is_some())
 }
 
 /// Whether the pod was claimed from a warm pool and a policy selects it. If so, the node may still
 /// enforce the rules for the pod's earlier labels.
-pub(crate) fn needs_confirmation(view: &View, pod: &Record) -> bool {
+pub fn needs_confirmation(view: &View, pod: &Record) -> bool {
     pod.metadata().annotations.get(CLAIM_ANNOTATION).is_some_and(|claim| claim == WARM)
         && !is_unclaimed(pod)
         && pod.pod().is_some_and(has_own_network)
@@ -29,7 +29,7 @@ pub(crate) fn needs_confirmation(view: &View, pod: &Record) -> bool {
 ///
 /// If so, the claim needs a new pod: any node may have the warm pod's address in an allow rule, and
 /// the rules of an unreachable node cannot be updated.
-pub(crate) fn revokes_access(view: &View, warm: &Record, claimed: &Object) -> bool {
+pub fn revokes_access(view: &View, warm: &Record, claimed: &Object) -> bool {
     let mut policies = view.list(Kind::NetworkPolicy, None).peekable();
     if policies.peek().is_none() {
         return false;

@@ -15,21 +15,21 @@ use boss_raft::{
 };
 use prost::Message;
 
-use super::{has_own_network, shared::Query};
+use super::{Query, has_own_network};
 
 /// Every namespace has this label, with its name as the value.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// A container port, identified by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct NamedPort {
-    pub(super) name: String,
-    pub(super) protocol: String,
+pub struct NamedPort {
+    pub(crate) name: String,
+    pub(crate) protocol: String,
 }
 
 /// A set of pods selected by a policy peer, or the members of a network group.
 #[derive(Debug, Clone)]
-pub(super) struct Peer {
+pub struct Peer {
     /// The namespace, or `None` if the namespace selector applies.
     namespace: Option<String>,
     /// The peer's selectors. Without a pod selector every pod matches; with an IP block, only pods
@@ -42,15 +42,15 @@ pub(super) struct Peer {
 }
 
 /// A key that is equal for identically written peers, across all policies.
-pub(super) type PeerKey = (Option<String>, Vec<u8>, Option<NamedPort>, Option<String>);
+pub type PeerKey = (Option<String>, Vec<u8>, Option<NamedPort>, Option<String>);
 
 /// An address, with the number of the named port or 0, and its aliases in the network group.
-pub(super) type Member = (u32, u32, Vec<String>);
+pub type Member = (u32, u32, Vec<String>);
 
 impl Peer {
     /// Interprets a peer of a policy in `namespace`. An IP block selects the pods of all namespaces
     /// that are inside it.
-    pub(super) fn new(namespace: &str, peer: &NetworkPolicyPeer, port: Option<NamedPort>) -> Self {
+    pub(crate) fn new(namespace: &str, peer: &NetworkPolicyPeer, port: Option<NamedPort>) -> Self {
         let mut selectors = peer.clone();
         if selectors.ip_block.is_some() {
             selectors.namespace_selector = Some(LabelSelector::default());
@@ -59,12 +59,12 @@ impl Peer {
         Self { namespace, selectors, port, network_group: None }
     }
 
-    pub(super) fn network_group(namespace: &str, name: &str) -> Self {
+    pub(crate) fn network_group(namespace: &str, name: &str) -> Self {
         let every_pod = Self::new(namespace, &NetworkPolicyPeer::default(), None);
         Self { network_group: Some(name.to_owned()), ..every_pod }
     }
 
-    pub(super) fn selects_namespace(&self, view: &View, name: &str) -> bool {
+    pub(crate) fn selects_namespace(&self, view: &View, name: &str) -> bool {
         if let Some(own) = &self.namespace {
             return own == name;
         }
@@ -160,7 +160,7 @@ impl Query for Peer {
 }
 
 impl NamedPort {
-    pub(super) fn number_in(&self, pod: &Pod) -> Option<u32> {
+    pub(crate) fn number_in(&self, pod: &Pod) -> Option<u32> {
         let spec = pod.spec.as_ref()?;
         let containers = spec.containers.iter().chain(&spec.init_containers);
         let declared = containers.flat_map(|container| &container.ports).find(|port| {
@@ -172,11 +172,7 @@ impl NamedPort {
 }
 
 /// Returns the pods that share a network group with this one, and their addresses.
-pub(crate) fn group_members<'v>(
-    view: &'v View,
-    namespace: &str,
-    pod: &Pod,
-) -> Vec<(&'v Record, u32)> {
+pub fn group_members<'v>(view: &'v View, namespace: &str, pod: &Pod) -> Vec<(&'v Record, u32)> {
     let groups =
         network_groups::of(pod).iter().filter(|group| group.name != network_groups::DEFAULT);
     let peers: Vec<_> = groups.map(|group| Peer::network_group(namespace, &group.name)).collect();
@@ -190,7 +186,7 @@ pub(crate) fn group_members<'v>(
 /// Returns the address that a pod is known to hold. `status.podIP` alone is not enough: it outlives
 /// the pod's network, whose address another pod may have by now, and a node could report another
 /// node's address.
-pub(crate) fn address(view: &View, pod: &Pod) -> Option<Ipv4Addr> {
+pub fn address(view: &View, pod: &Pod) -> Option<Ipv4Addr> {
     let status = pod.status.as_ref().filter(|_| has_own_network(pod))?;
     let mut containers = status.container_statuses.iter().chain(&status.init_container_statuses);
     let holds_address = status.conditions.iter().any(|condition| {

@@ -20,7 +20,7 @@ use super::{
 const PORT_MAX: u32 = u16::MAX as u32;
 
 /// Returns the policies that select a pod, each with its spec.
-pub(crate) fn policies_selecting<'v>(
+pub fn policies_selecting<'v>(
     view: &'v View,
     pod: &Record,
 ) -> Vec<(&'v Record, &'v NetworkPolicySpec)> {
@@ -33,12 +33,13 @@ pub(crate) fn policies_selecting<'v>(
         .collect()
 }
 
-pub(super) fn has_policies(view: &View) -> bool {
+/// Whether any namespace has a NetworkPolicy.
+pub fn has_policies(view: &View) -> bool {
     view.list(Kind::NetworkPolicy, None).next().is_some()
 }
 
 /// Computes a pod's rules. `group` assigns an id to each set of pods.
-pub(super) fn for_pod(
+pub fn for_pod(
     view: &View,
     record: &Record,
     group: &mut dyn FnMut(Peer) -> u32,

@@ -13,43 +13,50 @@ use boss_proto::{
 use boss_raft::state::{Record, View};
 
 /// The annotation of a pod's scheduled snapshot that holds the pod's sandbox id.
-pub(crate) const SANDBOX_ID: &str = "boss.dev/sandbox-id";
+pub const SANDBOX_ID: &str = "boss.dev/sandbox-id";
 
 /// A snapshot with its record.
 #[derive(Clone, Copy)]
-pub(crate) struct Snapshot<'a> {
-    pub(crate) record: &'a Arc<Record>,
-    pub(crate) object: &'a StorageSnapshot,
+pub struct Snapshot<'a> {
+    /// The stored record.
+    pub record: &'a Arc<Record>,
+    /// The record's object.
+    pub object: &'a StorageSnapshot,
 }
 
 impl<'a> Snapshot<'a> {
-    pub(super) fn new(record: &'a Arc<Record>) -> Option<Self> {
+    /// Returns `None` if the record is of another kind.
+    pub fn new(record: &'a Arc<Record>) -> Option<Self> {
         Some(Self { record, object: StorageSnapshot::from_object(&record.object)? })
     }
 
-    pub(crate) fn get(view: &'a View, namespace: &str, name: &str) -> Option<Self> {
+    /// Looks up a snapshot by name.
+    pub fn get(view: &'a View, namespace: &str, name: &str) -> Option<Self> {
         Self::new(view.get(&Key::new(Kind::StorageSnapshot, namespace, name))?)
     }
 
-    pub(crate) fn uid(&self) -> &'a str {
+    /// The snapshot's own uid, not that of its source.
+    pub fn uid(&self) -> &'a str {
         &self.record.metadata().uid
     }
 
-    pub(crate) fn phase(&self) -> Phase {
+    /// The phase in its status.
+    pub fn phase(&self) -> Phase {
         Phase::of(self.object)
     }
 
     /// Whether it is stored on peers or in the bucket, and not staged for a move.
-    pub(crate) fn is_stored(&self) -> bool {
+    pub fn is_stored(&self) -> bool {
         storage_snapshots::target_node(self.object).is_none()
     }
 
-    pub(super) fn is_in_bucket(&self) -> bool {
+    /// Whether its location is the bucket.
+    pub fn is_in_bucket(&self) -> bool {
         Location::of(self.object) == Location::Bucket
     }
 
     /// The key of its claim or pod. Snapshots with the same key share chunks.
-    pub(crate) fn source_key(&self) -> Key {
+    pub fn source_key(&self) -> Key {
         let spec = self.object.spec.clone().unwrap_or_default();
         let namespace = &*self.record.key.namespace;
         if spec.claim_name.is_empty() {
@@ -60,7 +67,7 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Whether both are stored in the same location, and have the same source key.
-    pub(crate) fn may_share_chunks(&self, other: &Self) -> bool {
+    pub fn may_share_chunks(&self, other: &Self) -> bool {
         self.record.key.namespace == other.record.key.namespace
             && self.is_stored()
             && other.is_stored()
@@ -70,12 +77,12 @@ impl<'a> Snapshot<'a> {
 }
 
 /// When the object was created, in milliseconds since the epoch.
-pub(crate) fn created_ms(record: &Record) -> u64 {
+pub fn created_ms(record: &Record) -> u64 {
     record.metadata().creation_timestamp.as_ref().map_or(0, lifetime::unix_ms)
 }
 
 /// The snapshots of a namespace, or of all namespaces, oldest first.
-pub(crate) fn all<'a>(view: &'a View, namespace: Option<&str>) -> Vec<Snapshot<'a>> {
+pub fn all<'a>(view: &'a View, namespace: Option<&str>) -> Vec<Snapshot<'a>> {
     let records = view.list(Kind::StorageSnapshot, namespace);
     let mut snapshots: Vec<_> = records.filter_map(Snapshot::new).collect();
     snapshots.sort_by_key(|snapshot| created_ms(snapshot.record));
@@ -83,7 +90,7 @@ pub(crate) fn all<'a>(view: &'a View, namespace: Option<&str>) -> Vec<Snapshot<'
 }
 
 /// The latest stored snapshot of a claim, or of the files of a pod's sandbox, that can be restored.
-pub(crate) fn latest<'a>(view: &'a View, source: &Record) -> Option<&'a StorageSnapshot> {
+pub fn latest<'a>(view: &'a View, source: &Record) -> Option<&'a StorageSnapshot> {
     let sandbox_id = source.pod().map(lifetime::sandbox_uid);
     let node_exists = |name: &String| view.get(&Key::cluster(Kind::Node, &**name)).is_some();
     let is_usable = |snapshot: &Snapshot<'_>| {

@@ -7,14 +7,14 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View};
 
-use crate::controllers::workloads::snapshots::lookup::{SANDBOX_ID, Snapshot};
+use crate::snapshots::lookup::{SANDBOX_ID, Snapshot};
 
 /// The annotation that holds `spec.recovery.storageSnapshot` below apply version 18, as
 /// `POD_UID/NAME`.
-pub(crate) const ROLLBACK: &str = "boss.dev/rollback";
+pub const ROLLBACK: &str = "boss.dev/rollback";
 
 /// Returns the name of the snapshot that the pod's pending reset restores.
-pub(crate) fn requested(record: &Record) -> Option<&str> {
+pub fn requested(record: &Record) -> Option<&str> {
     let pod = record.pod()?;
     let recovery = pod.spec.as_ref()?.recovery.as_ref().filter(|recovery| recovery.reset)?;
     if !recovery.storage_snapshot.is_empty() {
@@ -25,7 +25,7 @@ pub(crate) fn requested(record: &Record) -> Option<&str> {
 }
 
 /// Returns the snapshot, or explains why the pod cannot start from it.
-pub(crate) fn check<'v>(
+pub fn check<'v>(
     view: &'v View,
     record: &Record,
     name: &str,

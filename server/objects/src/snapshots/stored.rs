@@ -7,19 +7,24 @@ use boss_proto::{
 };
 use pbjson_types::Timestamp;
 
-use crate::sessions::storage_snapshots::StorageError;
-
 /// Where a snapshot is stored. The phases are those of a PodSnapshot: a StorageSnapshot shows
 /// `Captured` as `Pending`, because it cannot be restored yet.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Placement {
-    pub(super) phase: String,
-    pub(crate) reason: String,
-    pub(super) message: String,
-    pub(super) nodes: Vec<String>,
-    pub(super) pending_nodes: Vec<String>,
-    pub(super) in_bucket: bool,
-    pub(super) verified_at: Option<Timestamp>,
+pub struct Placement {
+    /// The text of a [`Phase`].
+    pub phase: String,
+    /// The machine-readable cause of the phase.
+    pub reason: String,
+    /// The explanation for users.
+    pub message: String,
+    /// The nodes that have a copy.
+    pub nodes: Vec<String>,
+    /// The nodes that are about to get a copy.
+    pub pending_nodes: Vec<String>,
+    /// Whether the bucket has a copy.
+    pub in_bucket: bool,
+    /// When the copies were last verified.
+    pub verified_at: Option<Timestamp>,
 }
 
 /// Copies the fields that a [`Placement`] and both statuses have.
@@ -36,7 +41,7 @@ macro_rules! copy_fields {
 
 impl Placement {
     /// Returns the placement of a snapshot of either kind.
-    pub(crate) fn of(object: &Object) -> Self {
+    pub fn of(object: &Object) -> Self {
         let mut placement = Self::default();
         match &object.body {
             Some(Body::PodSnapshot(snapshot)) => {
@@ -58,7 +63,8 @@ impl Placement {
         placement
     }
 
-    pub(super) fn write_to(&self, object: &mut Object) {
+    /// Stores the placement in the status of a snapshot of either kind.
+    pub fn write_to(&self, object: &mut Object) {
         match &mut object.body {
             Some(Body::PodSnapshot(snapshot)) => {
                 let status = snapshot.status.get_or_insert_default();
@@ -76,20 +82,18 @@ impl Placement {
         }
     }
 
-    pub(crate) fn phase(&self) -> Phase {
+    /// Parses the phase. An unknown one is `Pending`.
+    pub fn phase(&self) -> Phase {
         self.phase.parse().unwrap_or(Phase::Pending)
     }
 
-    pub(super) fn set_phase(&mut self, phase: Phase, reason: &str, message: String) {
+    /// Sets the phase together with its cause.
+    pub fn set_phase(&mut self, phase: Phase, reason: &str, message: String) {
         (self.phase, self.reason, self.message) = (phase.to_string(), reason.to_owned(), message);
     }
 
-    pub(super) fn set_error(&mut self, phase: Phase, error: StorageError) {
-        self.set_phase(phase, &error.reason, error.message);
-    }
-
     /// Whether the node has a copy, or is about to get one.
-    pub(crate) fn lists(&self, node: &str) -> bool {
+    pub fn lists(&self, node: &str) -> bool {
         self.nodes.iter().chain(&self.pending_nodes).any(|listed| listed == node)
     }
 }

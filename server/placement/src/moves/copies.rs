@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use boss_proto::{
     hibernation::{self, Location},
-    intent::{PodPhase, RunState, SandboxState},
+    intent::RunState,
     key::Key,
     kind::Kind,
     lifetime,
@@ -15,12 +15,8 @@ use boss_proto::{
     v1::{ObjectMeta, Pod, PodMove, StorageSnapshot, StorageSnapshotSpec},
 };
 use boss_raft::state::{Digest, Record, View};
+use boss_server_objects::{moves::FOR_POD, uses};
 
-use super::plan::is_stopped;
-use crate::uses;
-
-/// The annotation that names the pod for which the controller has created a snapshot.
-pub(crate) const FOR_POD: &str = "boss.dev/for-pod";
 /// The annotation that names the move or the hibernation that a snapshot belongs to.
 const FOR_MOVE: &str = "boss.dev/for-move";
 /// How long a copy may take.
@@ -195,21 +191,6 @@ fn age_ms(snapshot: &StorageSnapshot, now_ms: u64) -> u64 {
 pub(super) fn pod_of(snapshot: &Record) -> Option<Key> {
     let name = snapshot.metadata().annotations.get(FOR_POD)?;
     Some(Key::new(Kind::Pod, &*snapshot.key.namespace, &**name))
-}
-
-/// Whether a successor's node has restored the snapshot to its own disk.
-pub(crate) fn has_own_copy(pod: &Pod) -> bool {
-    let is_reported = pod.status.as_ref().is_some_and(|status| status.observed_generation > 0);
-    let states = [SandboxState::Running, SandboxState::Suspended, SandboxState::Hibernated];
-    let has_exited =
-        PodPhase::of(pod).is_terminal() && hibernation::has_state(pod, SandboxState::Exited);
-    let has_moved_stopped = is_stopped(pod)
-        && hibernation::last_move(pod)
-            .is_some_and(|progress| progress.run_state == RunState::Stopped.as_str());
-    is_reported
-        && (has_exited
-            || has_moved_stopped
-            || states.into_iter().any(|state| hibernation::has_state(pod, state)))
 }
 
 /// Whether one of the controller's snapshots is kept.

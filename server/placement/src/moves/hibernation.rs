@@ -13,13 +13,14 @@ use boss_proto::{
     v1::{Pod, PodMove, PodSnapshot, Service},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::Write;
+use boss_server_objects::{moves::can_hibernate, pods, uses};
 
 use super::{
     RETRY_MS,
     copies::{self, Copies, Progress, UPLOAD_RETRY_MS},
-    plan::{self, MoveStep, Note, can_hibernate, with_run_state},
+    plan::{self, MoveStep, Note, with_run_state},
 };
-use crate::controllers::leader::Write;
 
 /// The shortest delay before an idle pod is considered again, if it could not be hibernated.
 const IDLE_RETRY_MS: u64 = 300_000;
@@ -134,7 +135,7 @@ fn upload_image(
     name: &str,
     now_ms: u64,
 ) -> Result<Option<MoveStep>, String> {
-    let (record, snapshot) = crate::uses::base_snapshot(view, pod, name)
+    let (record, snapshot) = uses::base_snapshot(view, pod, name)
         .and_then(|record| Some((record, PodSnapshot::from_object(&record.object)?)))
         .ok_or_else(|| format!("snapshot {name}, which it started from, was deleted or is newer than the pod: use the location Node"))?;
     if let Some(problem) = snapshots::obstacle(snapshot) {
@@ -172,7 +173,7 @@ pub(super) fn is_supported(view: &View, record: &Record) -> bool {
     let spec = record.pod().and_then(|pod| pod.spec.as_ref());
     spec.is_some_and(|spec| hibernation::obstacle(spec).is_none())
         && can_hibernate(view, record)
-        && crate::admission::shared_network::obstacle(view, record).is_none()
+        && pods::shared_network_obstacle(view, record).is_none()
 }
 
 /// Whether others connect to the pod's address. Their packets wake a suspended pod, but a hibernated
@@ -191,10 +192,7 @@ pub(super) fn is_reached_by_address(view: &View, record: &Record) -> bool {
 }
 
 /// Returns the write that hibernates a victim of preemption, or `None` if it must be deleted.
-pub(in crate::controllers::workloads) fn hibernate_victim(
-    view: &View,
-    victim: &Record,
-) -> Option<Write> {
+pub(crate) fn hibernate_victim(view: &View, victim: &Record) -> Option<Write> {
     let record = view.get(&victim.key).filter(|record| record.uid() == victim.uid())?;
     let pod = record.pod()?;
     let is_allowed = pod.spec.as_ref()?.hibernation.as_ref()?.on_preemption;

@@ -13,20 +13,15 @@ use boss_proto::{
     v1::{MemoryVictim, Pod},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::{
+    Controller, ControllerContext, Error, Leader, NextRun, Write,
+    events::{EventType, NewEvent, Recorder, reference},
+    was_written,
+};
+use boss_server_sessions::Sessions;
 
 use super::hibernation::{hibernated_for, is_reached_by_address, is_supported};
-use crate::{
-    controllers::{
-        ControllerContext,
-        driver::{Controller, Error, NextRun},
-        events::{EventType, NewEvent, Recorder},
-        leader::{Leader, Write},
-        maintenance::node_health::reference,
-        was_written,
-    },
-    scheduler::place_on_create::PlaceOnCreate,
-    sessions::Sessions,
-};
+use crate::place_on_create::PlaceOnCreate;
 
 /// The prefix of the IDs of this controller's moves.
 pub(super) const MOVE_ID_PREFIX: &str = "memory-pressure";
@@ -42,11 +37,11 @@ pub(crate) struct MemoryPressure {
 
 impl MemoryPressure {
     /// Creates the controller for one term.
-    pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
-        let ControllerContext { leader, sessions, place_on_create, events, .. } = context;
+    pub(crate) fn new(context: ControllerContext, scheduler: PlaceOnCreate) -> Self {
+        let ControllerContext { leader, sessions, events, .. } = context;
         // These may be from an earlier term.
         sessions.take_memory_reports();
-        Self { leader, sessions, scheduler: place_on_create, events }
+        Self { leader, sessions, scheduler, events }
     }
 
     /// Returns the changed pod, and what happens to it.

@@ -9,28 +9,24 @@ use boss_proto::{
     ids::NodeName,
     inodes::{self, Cause},
     intent::{PodPhase, Reason, RunState, SandboxState},
-    key::Key,
-    kind::Kind,
-    lifetime, pod_restart, references,
-    v1::{Node, Pod, PodMove, PodStatus, StorageSnapshot},
+    lifetime,
+    v1::{Pod, PodMove, PodStatus, StorageSnapshot},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::{Write, events::EventType};
+use boss_server_objects::{
+    derived_pod::{self, Derivation},
+    moves::{self, deleted_image, obstacle, unready_node},
+};
 
 use super::{
     RETRY_MS,
-    copies::{self, Copies, Progress},
+    copies::{Copies, Progress},
     hibernation,
-};
-use crate::{
-    controllers::{events::EventType, leader::Write},
-    derived_pod::{self, Derivation},
-    scheduler::state::is_ready,
 };
 
 /// The longest id of a move that an annotation may request.
 const ID_BYTES_MAX: usize = 64;
-/// The provider that can move the files of a stopped pod even if it has no checkpoints.
-const CONTAINER_PROVIDER: &str = "container";
 
 /// What the controller does next for a pod.
 pub(super) enum MoveStep {
@@ -119,13 +115,6 @@ pub(super) fn inode_warning(pod: &Pod) -> Option<String> {
     inodes::condition(pod, inodes::IN_USE).map(|files| inodes::warning(&files.message))
 }
 
-/// Whether the pod's node has reported it as stopped.
-pub(super) fn is_stopped(pod: &Pod) -> bool {
-    state::run_state(pod) == Some(RunState::Stopped)
-        && PodPhase::of(pod) == PodPhase::Pending
-        && pod.status.iter().any(|status| status.reason == RunState::Stopped.as_str())
-}
-
 /// Turns a request into a move.
 fn start(pod: &Pod) -> Option<MoveStep> {
     // Most pods have none, and are not cloned.
@@ -139,103 +128,6 @@ fn start(pod: &Pod) -> Option<MoveStep> {
         ..PodMove::default()
     };
     Some(enter(pod, progress, MovePhase::Pending, None))
-}
-
-/// Explains why the pod cannot move.
-pub(crate) fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<String> {
-    let pod = record.pod()?;
-    let spec = pod.spec.as_ref()?;
-    if let Some(owner) = pod_restart::workload(pod) {
-        return Some(format!(
-            "it belongs to {} {}: evict it, and its workload replaces it",
-            owner.kind, owner.name
-        ));
-    }
-    if state::is_in_bucket(pod) {
-        return Some("it is stored in the bucket, and wakes on any node: resume it".to_owned());
-    }
-    if let Some(problem) = unready_node(view, progress) {
-        return Some(problem);
-    }
-    let is_running =
-        PodPhase::of(pod) == PodPhase::Running && state::run_state(pod) != Some(RunState::Stopped);
-    if PodPhase::of(pod).is_terminal() {
-        return Some("it has exited: start it first, or take a snapshot of its files".to_owned());
-    }
-    if !is_running && !is_stopped(pod) {
-        return Some("it is starting or stopping: wait until it runs or has stopped".to_owned());
-    }
-    if progress.target_node == spec.node_name {
-        return Some(format!("it is on node {} already: choose another one", spec.node_name));
-    }
-    if let Some(owner) = boss_proto::shared_network::owner(spec) {
-        return Some(format!("it uses the network of pod {}: recreate both", owner.name));
-    }
-    if let Some(obstacle) = crate::admission::shared_network::obstacle(view, record) {
-        return Some(format!("{obstacle}: remove that pod first"));
-    }
-    if let Some(obstacle) = state::obstacle(spec).filter(|_| is_running) {
-        return Some(format!("{obstacle}: recreate it on the other node"));
-    }
-    let is_container = record.pod_summary().is_some_and(|pod| &*pod.provider == CONTAINER_PROVIDER);
-    let needs_checkpoints = is_running || !is_container || spec.containers.len() > 1;
-    if needs_checkpoints && !can_hibernate(view, record) {
-        return Some(format!(
-            "its provider lacks the feature hibernate: run bossctl doctor on node {}",
-            spec.node_name
-        ));
-    }
-    if let Some(problem) = deleted_image(view, record) {
-        return Some(problem);
-    }
-    if let Some(volume) = spec.volumes.iter().find(|volume| volume.host_path.is_some()) {
-        return Some(format!(
-            "its hostPath volume {} stays on its node: use a PersistentVolumeClaim",
-            volume.name
-        ));
-    }
-    references::claims(spec).into_iter().find_map(|name| {
-        let other = view
-            .pods_using(view.claim(&record.key.namespace, name)?)
-            .find(|other| other.key != record.key)?;
-        Some(format!(
-            "pod {} also uses its PersistentVolumeClaim {name}: delete that pod first",
-            other.key.name
-        ))
-    })
-}
-
-/// Explains that only the pod's node still has the snapshot that its files are on top of.
-fn deleted_image(view: &View, record: &Record) -> Option<String> {
-    let mut names = boss_proto::snapshots::used_by(record.pod()?.spec.as_ref()?);
-    let name = names.find(|name| crate::uses::base_snapshot(view, record, name).is_none())?;
-    Some(format!(
-        "snapshot {name}, which it started from, was deleted: take a snapshot of the pod, and restore that first"
-    ))
-}
-
-/// Whether the pod's provider declares the feature `hibernate`.
-pub(super) fn can_hibernate(view: &View, record: &Record) -> bool {
-    let check = || {
-        let summary = record.pod_summary()?;
-        let status = node(view, summary.node.as_ref()?.as_str())?.status.as_ref()?;
-        let providers = &status.runtime_capabilities.as_ref()?.providers;
-        let provider = providers.iter().find(|provider| *provider.name == *summary.provider)?;
-        Some(state::required_feature(record.pod()?).is_offered_by(provider))
-    };
-    check() == Some(true)
-}
-
-fn node<'v>(view: &'v View, name: &str) -> Option<&'v Node> {
-    view.get(&Key::cluster(Kind::Node, name))?.node()
-}
-
-fn unready_node(view: &View, progress: &PodMove) -> Option<String> {
-    let mut names =
-        [&progress.source_node, &progress.target_node].into_iter().filter(|name| !name.is_empty());
-    let name =
-        names.find(|name| !node(view, name).is_some_and(|node| is_ready(node.status.as_ref())))?;
-    Some(format!("node {name} does not exist or is not Ready: see `bossctl get nodes`"))
 }
 
 /// Continues a pending move with the scheduler's answer.
@@ -397,7 +289,7 @@ fn finish(pod: &Pod, progress: &PodMove) -> Option<MoveStep> {
             !state::has_state(pod, SandboxState::Hibernated)
         }
     };
-    if copies::has_own_copy(pod) && is_restored {
+    if moves::has_own_copy(pod) && is_restored {
         if has_returned {
             return Some(fail(pod, &progress.reason, progress.message.clone()));
         }

@@ -11,9 +11,11 @@ use boss_proto::{
     v1::{Pod, PodHibernationStatus, PodMove, PodSpec},
 };
 use boss_raft::state::{Record, View};
+use boss_server_objects::{moves, uses};
+use boss_server_scheduler::{architectures, restore};
 
 use super::plan::{self, MoveStep, Note};
-use crate::scheduler::{architectures, place_on_create::PlaceOnCreate, restore};
+use crate::place_on_create::PlaceOnCreate;
 
 /// The interval at which a node is sought for a pod that its own cannot restore.
 const SEARCH_INTERVAL_MS: u64 = 2_000;
@@ -30,7 +32,7 @@ pub(super) fn successor(view: &View, old: &Pod, now_ms: u64) -> Pod {
 pub(super) fn inherited_progress(view: &View, old: &Pod) -> PodHibernationStatus {
     let name = old.spec.as_ref().map_or("", |spec| &spec.node_name);
     let node = view.get(&Key::cluster(Kind::Node, name)).and_then(|record| record.node());
-    let tried_nodes = restore::has_inherited_checkpoint(old)
+    let tried_nodes = moves::has_inherited_checkpoint(old)
         .then(|| hibernation::progress(old).tried_nodes.clone());
     let mut restore_requirements = restore::of_pod(old, node);
     if restore_requirements.is_empty() {
@@ -40,7 +42,7 @@ pub(super) fn inherited_progress(view: &View, old: &Pod) -> PodHibernationStatus
     PodHibernationStatus {
         restore_requirements,
         tried_nodes: tried_nodes.unwrap_or_default(),
-        images: crate::uses::pinned_images(old),
+        images: uses::pinned_images(old),
         ..PodHibernationStatus::default()
     }
 }
@@ -105,7 +107,7 @@ fn try_another_node(
     record: &Record,
     now_ms: u64,
 ) -> Option<MoveStep> {
-    let pod = record.pod().filter(|pod| restore::needs_another_node(pod))?;
+    let pod = record.pod().filter(|pod| moves::needs_another_node(pod))?;
     let spec = pod.spec.as_ref()?;
     let is_being_restored = |name: &str| {
         let claim = view.claim(&record.key.namespace, name).and_then(|record| record.claim());

@@ -8,22 +8,20 @@ use boss_proto::{
     v1::{Pod, StorageSnapshot, StorageSnapshotStatus},
 };
 use boss_raft::state::{Outcome, feasible::is_halted};
+use boss_server_controller::Write;
+use boss_server_test_cluster::{TestRegistry, node};
 
 use super::{
     copies::{self, Retention},
     plan::{self, MoveStep},
 };
-use crate::controllers::{
-    leader::Write,
-    workloads::testing::{TestCluster, node},
-};
 
 /// A running pod on node a that is asked to move.
-fn moving_pod() -> TestCluster {
+fn moving_pod() -> TestRegistry {
     pod_with_move("1")
 }
 
-fn pod_with_move(id: &str) -> TestCluster {
+fn pod_with_move(id: &str) -> TestRegistry {
     let request = boss_proto::v1::PodMoveRequest { id: id.to_owned(), node_name: String::new() };
     pod_changed_by(|pod| pod.spec.as_mut().unwrap().move_request = Some(request.clone()))
 }
@@ -43,11 +41,11 @@ fn the_annotation_of_earlier_releases_still_starts_a_move() {
     assert_eq!([&pod, &twin].map(hibernation::move_request), [None, None]);
 }
 
-fn pod_changed_by(request_move: impl Fn(&mut Pod)) -> TestCluster {
+fn pod_changed_by(request_move: impl Fn(&mut Pod)) -> TestRegistry {
     let node =
         |name| node(name, "").replace("healthy: true", "healthy: true, features: [hibernate]");
     let pod = "kind: Pod\nmetadata: {name: p}\nspec: {containers: [{command: [/bin/true]}]}";
-    let mut cluster = TestCluster::with(&[&*node("a"), &*node("b"), pod].join("\n---\n"));
+    let mut cluster = TestRegistry::with(&[&*node("a"), &*node("b"), pod].join("\n---\n"));
     cluster.bind("p", "a").unwrap();
     report(&mut cluster, "Running", "");
     cluster.edit::<Pod>("p", request_move);
@@ -56,7 +54,7 @@ fn pod_changed_by(request_move: impl Fn(&mut Pod)) -> TestCluster {
 }
 
 /// Reports a sandbox state for the pod's current spec, as its agent would.
-fn report(cluster: &mut TestCluster, state: &str, condition: &str) {
+fn report(cluster: &mut TestRegistry, state: &str, condition: &str) {
     let generation = cluster.record::<Pod>("p").metadata().generation;
     let status = format!(
         "{{phase: Running, sandboxState: {state}, observedGeneration: {generation}, conditions: [{condition}]}}"
@@ -65,7 +63,7 @@ fn report(cluster: &mut TestCluster, state: &str, condition: &str) {
 }
 
 /// Takes steps until the controller would wait.
-fn settle(cluster: &mut TestCluster) {
+fn settle(cluster: &mut TestRegistry) {
     loop {
         let view = cluster.view();
         let record = cluster.record::<Pod>("p");
@@ -98,7 +96,7 @@ fn settle(cluster: &mut TestCluster) {
     }
 }
 
-fn finish_snapshots(cluster: &mut TestCluster, phase: &str) {
+fn finish_snapshots(cluster: &mut TestRegistry, phase: &str) {
     for snapshot in cluster.all::<StorageSnapshot>() {
         let record = cluster.record::<StorageSnapshot>(&snapshot.metadata.as_ref().unwrap().name);
         let status = Some(StorageSnapshotStatus {
@@ -112,7 +110,7 @@ fn finish_snapshots(cluster: &mut TestCluster, phase: &str) {
 }
 
 /// Returns the pod's node, its run state, and the phase and reason of its move.
-fn summary(cluster: &TestCluster) -> String {
+fn summary(cluster: &TestRegistry) -> String {
     let pod = cluster.get::<Pod>("p");
     let progress = hibernation::last_move(&pod).unwrap();
     let node = &pod.spec.as_ref().unwrap().node_name;
@@ -126,13 +124,13 @@ fn summary(cluster: &TestCluster) -> String {
     .to_owned()
 }
 
-fn transfer(cluster: &mut TestCluster) {
+fn transfer(cluster: &mut TestRegistry) {
     report(cluster, "Hibernated", "");
     settle(cluster);
     finish_snapshots(cluster, "Ready");
 }
 
-fn needed_snapshots(cluster: &TestCluster) -> usize {
+fn needed_snapshots(cluster: &TestRegistry) -> usize {
     let names = cluster
         .all::<StorageSnapshot>()
         .into_iter()
@@ -175,7 +173,7 @@ fn a_move_under_memory_pressure_frees_the_memory_before_it_copies_anything() {
 
 #[test]
 fn a_failure_during_the_pause_wakes_the_source() {
-    type Fault = fn(&mut TestCluster);
+    type Fault = fn(&mut TestRegistry);
     let faults: [(Fault, &str); 3] = [
         (
             |cluster| report(cluster, "Running", "{type: Hibernated, status: 'False'}"),

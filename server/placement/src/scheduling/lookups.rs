@@ -15,17 +15,14 @@ use boss_raft::state::{
     Record, View,
     feasible::{NodeUsage, providers_for},
 };
+use boss_server_access::sealing::Sealer;
+use boss_server_objects::nodes::architecture;
+use boss_server_scheduler::architectures::ImageKey;
+use boss_server_sessions::{Sessions, images::docker_configs};
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
-};
-
-use crate::{
-    builds::docker_configs,
-    scheduler::architectures::{ImageKey, of_node},
-    sealing::Sealer,
-    sessions::Sessions,
 };
 
 /// How long a result is used. A tag may move to an image with other architectures.
@@ -112,7 +109,7 @@ impl Lookups {
         let eligible = nodes(view).filter(|node| providers_for(spec, node, &unused).is_ok());
         // Always the same node, which has cached the manifests. Agents that are too old for the call
         // exist only on amd64.
-        let node = eligible.min_by_key(|node| of_node(node) == Some("amd64"))?;
+        let node = eligible.min_by_key(|node| architecture(node) == Some("amd64"))?;
         let node = node.metadata.as_ref()?.name.clone();
         let call = Body::Architectures(ArchitecturesCall {
             image: image.to_owned(),
@@ -143,5 +140,5 @@ fn of_imports(view: &View, name: &str) -> BTreeSet<String> {
         let mut images = node.status.iter().flat_map(|status| &status.images);
         images.any(|image| image.imported && image.names.iter().any(|other| other == name))
     });
-    importers.filter_map(of_node).map(str::to_owned).collect()
+    importers.filter_map(architecture).map(str::to_owned).collect()
 }

@@ -9,13 +9,11 @@ use boss_proto::{
     v1::{Expiry, Object, ObjectMeta, QueueRequest},
 };
 use boss_raft::state::{Position, State, apply, rbac::SERVERS_GROUP};
+use boss_server_fixtures::{node, registry_at_version, spec};
+use boss_server_scheduler::waiting;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{
-    controllers::testing::registry_at_version,
-    scheduler::tests::{node, spec},
-};
 
 struct Simulation {
     registry: State,
@@ -285,7 +283,7 @@ fn a_reclaimed_pod_asks_for_a_new_node_only_if_a_client_waits_for_it() {
         let mut pod = cluster.pod("a1");
         pod.spec.as_mut().unwrap().queue.as_mut().unwrap().timeout_seconds = timeout_seconds;
         cluster.write(Write::update(&record(&cluster), pod));
-        let lacking = crate::scheduler::waiting::lacking_nodes(&cluster.registry.view());
+        let lacking = waiting::lacking_nodes(&cluster.registry.view());
         assert_eq!(lacking.len(), expected);
     }
 }

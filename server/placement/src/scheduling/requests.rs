@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use boss_base::metric_definitions::server as metric;
 use boss_proto::{
     hibernation::{self, MovePhase},
     inodes::{self, Cause},
@@ -16,11 +17,9 @@ use boss_proto::{
     v1::{PodMove, QueueRequest},
 };
 use boss_raft::state::{Event, EventKind, Record, View};
-
-use crate::{
-    controllers::leader::Write, derived_pod, metric_definitions as metric,
-    scheduler::state::Decision,
-};
+use boss_server_controller::Write;
+use boss_server_objects::derived_pod;
+use boss_server_scheduler::state::Decision;
 
 /// The deadline and the pod name of each request, by the key of its Lease. That name may be empty.
 #[derive(Default)]

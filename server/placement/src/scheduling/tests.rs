@@ -1,7 +1,8 @@
 //! Tests of the status writes of the scheduling loop.
 
+use boss_server_fixtures::{pod, spec};
+
 use super::*;
-use crate::scheduler::tests::{pod, spec};
 
 #[test]
 fn the_unschedulable_status_is_written_only_once() {

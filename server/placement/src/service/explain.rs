@@ -4,30 +4,31 @@ use std::sync::Arc;
 
 use boss_proto::{key::Key, kind::Kind, v1::ListSandboxClassesResponse};
 use boss_raft::state::{Record, rbac::Attributes};
-
-use super::{Consistency, Error, GetQuery, Reads};
-pub use crate::scheduler::explanation::{Explanation, Verdict};
-use crate::{
-    auth::Identity,
-    scan::scan,
-    scheduler::{classes, explanation},
+use boss_server_access::{auth::Identity, error::read::Error};
+use boss_server_objects::scan::scan;
+use boss_server_registry::reads::{Consistency, GetQuery};
+use boss_server_scheduler::{
+    classes,
+    explanation::{self, Explanation},
 };
 
-impl Reads {
+use crate::service::PlacementService;
+
+impl PlacementService {
     /// Returns where each sandbox class can run now. Any caller may read this, but node names
     /// require the permission to list nodes.
-    pub async fn sandbox_classes(
+    pub(crate) async fn sandbox_classes(
         &self,
         identity: &Identity,
     ) -> Result<ListSandboxClassesResponse, Error> {
-        let view = self.at(Consistency::Linearizable).await?;
+        let view = self.reads.at(Consistency::Linearizable).await?;
         let list_nodes = Attributes::for_collection("list", Kind::Node, "");
         Ok(classes::list(&view, view.authorize(&identity.caller(), &list_nodes).allowed))
     }
 
     /// Returns a pod that the caller may read, and how well each node suits it now. Details about
     /// nodes require the permission to list nodes.
-    pub async fn explain_placement(
+    pub(crate) async fn explain_placement(
         &self,
         identity: &Identity,
         pod: Key,
@@ -38,8 +39,8 @@ impl Reads {
             at: None,
             subresource: "",
         };
-        let (record, _) = self.get(identity, query).await?;
-        let view = self.view();
+        let (record, _) = self.reads.get(identity, query).await?;
+        let view = self.reads.view();
         let is_allowed =
             |attributes: &Attributes<'_>| view.authorize(&identity.caller(), attributes).allowed;
         let mut explanation = scan(&view, || explanation::explain(&view, &record));

@@ -9,36 +9,38 @@ use boss_proto::{
     v1::{ListQueueRequest, ListQueueResponse},
 };
 use boss_raft::state::rbac::Attributes;
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_objects::scan::scan;
+use boss_server_registry::reads::Consistency;
+use boss_server_scheduler::waiting::QueueReport;
 use tokio::sync::Mutex;
 
-use super::{Consistency, Reads};
-use crate::{
-    admission::authorize, auth::Identity, error::Error, scan::scan, scheduler::waiting::QueueReport,
-};
+use crate::service::PlacementService;
 
 /// A report is reused for this multiple of the time that it took, which bounds their share of a core.
 const REUSE_FACTOR: u32 = 10;
 
 /// The last report, with the monotonic time at which it is outdated.
-pub(super) struct QueueCache {
+pub(crate) struct QueueCache {
     clock: Arc<dyn Clock>,
     last: Mutex<Option<(QueueReport, Duration)>>,
 }
 
 impl QueueCache {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, last: Mutex::default() }
     }
 }
 
-impl Reads {
+impl PlacementService {
     /// Returns the waiting pods that the request selects.
-    pub(crate) async fn list_queue(
+    pub(crate) async fn waiting_pods(
         &self,
         identity: &Identity,
         request: &ListQueueRequest,
     ) -> Result<ListQueueResponse, Error> {
-        let view = self.at(Consistency::Linearizable).await?;
+        let view = self.reads.at(Consistency::Linearizable).await?;
         let key = Key::new(Kind::Pod, &*request.namespace, &*request.name);
         let attributes = if request.name.is_empty() {
             Attributes::for_collection("list", Kind::Pod, &request.namespace)
@@ -46,7 +48,7 @@ impl Reads {
             Attributes::for_object("get", &key)
         };
         authorize(&view, identity, &attributes)?;
-        let QueueCache { clock, last } = &self.0.queue;
+        let QueueCache { clock, last } = &*self.queue;
         let mut last = last.lock().await;
         let now = clock.monotonic();
         last.take_if(|(_, outdated_at)| *outdated_at <= now);

@@ -15,7 +15,7 @@ use boss_raft::state::{View, quota::QuotaResource};
 use super::namespace_record;
 
 /// Sums the items of one namespace or of all, by namespace and kind.
-pub(crate) fn sum(view: &View, namespace: &str, items: Vec<DiskUsageItem>) -> Vec<DiskUsageItem> {
+pub fn sum(view: &View, namespace: &str, items: Vec<DiskUsageItem>) -> Vec<DiskUsageItem> {
     let namespaces = view.list(Kind::Namespace, None);
     let names: HashMap<&str, &str> =
         namespaces.map(|record| (&*record.metadata().uid, &*record.key.name)).collect();
@@ -42,7 +42,7 @@ pub(crate) fn sum(view: &View, namespace: &str, items: Vec<DiskUsageItem>) -> Ve
 }
 
 /// Returns an item for each snapshot in the bucket, with the data that no other one has.
-pub(crate) fn in_bucket(view: &View) -> Vec<DiskUsageItem> {
+pub fn in_bucket(view: &View) -> Vec<DiskUsageItem> {
     let uids: HashSet<&str> =
         view.list(Kind::StorageSnapshot, None).map(|record| &*record.metadata().uid).collect();
     let mut counted = HashSet::new();
@@ -77,7 +77,7 @@ pub(crate) fn in_bucket(view: &View) -> Vec<DiskUsageItem> {
 }
 
 /// Returns the part of a namespace's quotas that other nodes do not use.
-pub(crate) fn node_quota(view: &View, node: &NodeName, namespace: &str) -> NodeQuota {
+pub fn node_quota(view: &View, node: &NodeName, namespace: &str) -> NodeQuota {
     let left = |resource, used_here: &dyn Fn() -> u64| {
         let limit = view.quota_limit(namespace, resource)?;
         let used = u64::try_from(view.quota_usage(namespace, resource)).unwrap_or(u64::MAX);

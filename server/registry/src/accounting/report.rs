@@ -9,21 +9,17 @@ use boss_proto::{
     v1::{GetUsageRequest, NamespaceUsage, UsageAmounts, UsageReport},
 };
 use boss_raft::state::View;
+use boss_server_access::error::Refusal;
 use pbjson_types::Timestamp;
 
 use super::{DAY_SECONDS, Table, day_start, hourly_since, namespace_record, spec, storage};
-use crate::admission::Refusal;
 
 /// Keeps a report below the 4 MiB that gRPC clients accept by default.
 const ITEMS_MAX: usize = 30_000;
 const KIB_SECONDS_PER_GIB_HOUR: f64 = 1024.0 * 1024.0 * 3_600.0;
 
 /// Returns the usage of the requested namespace, including deleted ones with its name, or of all.
-pub(crate) fn report(
-    view: &View,
-    request: &GetUsageRequest,
-    now: u64,
-) -> Result<UsageReport, Refusal> {
+pub fn report(view: &View, request: &GetUsageRequest, now: u64) -> Result<UsageReport, Refusal> {
     let period = period(request, now)?;
     let namespace = Some(request.namespace.as_str()).filter(|name| !name.is_empty());
     let pages = view.list(Kind::UsageRecord, None).filter(|page| {

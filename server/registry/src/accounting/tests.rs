@@ -5,13 +5,11 @@ use boss_proto::{
     raft::v1::Caller,
     v1,
 };
+use boss_server_fixtures::{registry_at_version, view_after};
 use serde_json::json;
 
 use super::{update::Change, *};
-use crate::controllers::{
-    testing::{registry_at_version, view_after},
-    usage_transaction,
-};
+use crate::accounting::update::usage_transaction;
 
 const START: u64 = 20_000 * DAY_SECONDS;
 

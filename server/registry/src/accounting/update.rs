@@ -5,9 +5,12 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use boss_proto::{
     accounting::{self, BATCH_ENTRIES_MAX, HOUR_SECONDS, hour_start},
+    ids::Uid,
     kind::Kind,
     labels,
-    v1::{UsageAmounts, UsageBatch, UsageCursor, UsageRecordSpec, UsageTotal},
+    v1::{
+        ObjectMeta, UsageAmounts, UsageBatch, UsageCursor, UsageRecord, UsageRecordSpec, UsageTotal,
+    },
 };
 use boss_raft::state::{Record, View};
 
@@ -15,6 +18,7 @@ use super::{
     DAY_SECONDS, Table, created_at, cursors, day_start, hourly_since, namespace_record, spec,
     storage,
 };
+use crate::leader::Write;
 
 /// With the longest names, a page stays below the size limit of an object.
 const PAGE_ROWS_MAX: usize = 250;
@@ -33,19 +37,22 @@ const STORAGE: &str = "";
 
 /// A change to one UsageRecord.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub enum Change {
+    /// Creates the record with this name.
     Create(String, UsageRecordSpec),
+    /// Replaces the spec of a record.
     Update(Arc<Record>, UsageRecordSpec),
+    /// Deletes a record.
     Delete(Arc<Record>),
 }
 
 /// Returns the hour in which a batch is recorded, or `None` if it is empty.
-pub(crate) fn hour_of(batch: &UsageBatch, now: u64) -> Option<u64> {
+pub fn hour_of(batch: &UsageBatch, now: u64) -> Option<u64> {
     Some(hour_start(batch.entries.first()?.unix_seconds.min(now)))
 }
 
 /// Adds batches, each with its node's name, to an hour. Skips those that are already recorded.
-pub(crate) fn record_batches(
+pub fn record_batches(
     view: &View,
     hour: u64,
     batches: &[(String, UsageBatch)],
@@ -71,7 +78,7 @@ pub(crate) fn record_batches(
 
 /// Adds storage from its cursor up to `now` or the end of that hour. Without a cursor it starts at
 /// `first`. Returns no changes once it has caught up, or if nothing is stored.
-pub(crate) fn record_storage(view: &View, first: u64, now: u64) -> Vec<Change> {
+pub fn record_storage(view: &View, first: u64, now: u64) -> Vec<Change> {
     let objects = storage::list(view, None);
     let oldest = objects.iter().map(|stored| stored.since).min().unwrap_or(now);
     let mut cursors = cursors(view);
@@ -97,7 +104,7 @@ pub(crate) fn record_storage(view: &View, first: u64, now: u64) -> Vec<Change> {
 
 /// Merges one old hour into its day, or else deletes the oldest period if a limit is exceeded.
 /// Returns no changes if neither is needed.
-pub(crate) fn compact(view: &View, now: u64) -> Vec<Change> {
+pub fn compact(view: &View, now: u64) -> Vec<Change> {
     let mut sizes: BTreeMap<Table, usize> = BTreeMap::new();
     for record in view.list(Kind::UsageRecord, None) {
         if let Some(table) = Table::of(record).filter(|table| *table != Table::Cursors) {
@@ -199,4 +206,23 @@ fn write_pages(view: &View, table: Table, pages: Vec<UsageRecordSpec>) -> Vec<Ch
     }
     changes.extend(stored.map(Change::Delete));
     changes
+}
+
+/// Returns a write that makes all the changes, or none if one of the records has changed.
+pub fn usage_transaction(changes: Vec<Change>) -> Write {
+    let object = |metadata, spec| UsageRecord {
+        metadata: Some(metadata),
+        spec: Some(spec),
+        ..UsageRecord::default()
+    };
+    Write::transaction(changes.into_iter().map(|change| match change {
+        Change::Create(name, spec) => {
+            let uid = Uid::random().to_string();
+            Write::create(object(ObjectMeta { name, uid, ..ObjectMeta::default() }, spec))
+        }
+        Change::Update(record, spec) => {
+            Write::update(&record, object(record.metadata().clone(), spec))
+        }
+        Change::Delete(record) => Write::delete_unchanged(&record),
+    }))
 }

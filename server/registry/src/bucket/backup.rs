@@ -2,21 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use boss_base::{clock::Clock, files::AsyncFile};
+use boss_base::{clock::Clock, files::AsyncFile, metric_definitions::server as metric_definitions};
 use boss_bucket::{Bucket, Error, Owner, backups::Backup, parts::PART_BYTES};
 use boss_proto::{key::Key, kind::Kind, v1::BackupResponse};
 use boss_raft::{Handle, state::View};
-use futures_util::{StreamExt, stream};
+use boss_server_access::sealing;
+use boss_server_objects::SYSTEM_NAMESPACE;
+use futures_util::{StreamExt, future::BoxFuture, stream};
 
 use super::Storage;
-use crate::{admission::SYSTEM_NAMESPACE, metric_definitions, sealing};
 
 /// The kinds that may have data in the bucket.
 const SNAPSHOT_KINDS: [Kind; 2] = [Kind::PodSnapshot, Kind::StorageSnapshot];
 
 /// How long a backup is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BackupKind {
+pub enum BackupKind {
     /// It counts toward the retention, and delays the next scheduled one.
     Regular,
     /// The next backup replaces it.
@@ -25,21 +26,23 @@ pub(crate) enum BackupKind {
 
 impl Storage {
     /// Writes a backup, and then deletes those beyond the retention.
-    pub(crate) async fn back_up(
-        &self,
+    pub fn back_up<'a>(
+        &'a self,
         kind: BackupKind,
-        raft: &Handle,
-        clock: &dyn Clock,
-    ) -> Result<BackupResponse, Error> {
-        self.bucket()?;
-        let _maintenance = self.lock_maintenance().await;
-        let result = self.write_backup(kind, raft, clock).await;
-        self.state().backup_problem =
-            result.as_ref().err().map(|error| format!("the last backup failed: {error}"));
-        if kind == BackupKind::Regular {
-            self.0.backup_attempted.notify_one();
-        }
-        result
+        raft: &'a Handle,
+        clock: &'a dyn Clock,
+    ) -> BoxFuture<'a, Result<BackupResponse, Error>> {
+        Box::pin(async move {
+            self.bucket()?;
+            let _maintenance = self.lock_maintenance().await;
+            let result = self.write_backup(kind, raft, clock).await;
+            self.state().backup_problem =
+                result.as_ref().err().map(|error| format!("the last backup failed: {error}"));
+            if kind == BackupKind::Regular {
+                self.0.backup_attempted.notify_one();
+            }
+            result
+        })
     }
 
     async fn write_backup(
@@ -88,7 +91,7 @@ impl Storage {
 
     /// Makes sure that this registry may delete from the bucket. The first call after a restore
     /// records the snapshots that the registry does not know, so that they are never collected.
-    pub(crate) async fn adopt(&self, view: &View) -> Result<(), Error> {
+    pub async fn adopt(&self, view: &View) -> Result<(), Error> {
         let bucket = self.bucket()?;
         // Unlike the cluster id, this uid tells a restored registry from one initialized anew.
         let system = view.get(&Key::cluster(Kind::Namespace, SYSTEM_NAMESPACE));
@@ -112,41 +115,44 @@ impl Storage {
     }
 
     /// Excludes backups and sweeps until the guard is dropped.
-    pub(crate) async fn lock_maintenance(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    pub async fn lock_maintenance(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.0.maintenance.lock().await
     }
 
     /// Resolves when a backup has been attempted since the last call.
-    pub(crate) async fn backup_attempted(&self) {
+    pub async fn backup_attempted(&self) {
         self.0.backup_attempted.notified().await;
     }
 
-    pub(crate) fn last_backup_ms(&self) -> Option<u64> {
+    /// The time of the newest backup that this server knows of.
+    pub fn last_backup_ms(&self) -> Option<u64> {
         self.state().last_backup_ms
     }
 
-    pub(crate) fn set_last_backup(&self, unix_ms: u64) {
+    /// Records the time of the newest backup, also in its metric.
+    pub fn set_last_backup(&self, unix_ms: u64) {
         self.state().last_backup_ms = Some(unix_ms);
         let seconds = std::time::Duration::from_millis(unix_ms).as_secs_f64();
         metrics::gauge!(metric_definitions::BACKUP_TIMESTAMP).set(seconds);
     }
 
     /// The revision of the newest backup, of either kind.
-    pub(crate) fn backed_up_revision(&self) -> u64 {
+    pub fn backed_up_revision(&self) -> u64 {
         self.state().backed_up_revision
     }
 
-    pub(crate) fn set_backed_up_revision(&self, revision: u64) {
+    /// Records the revision of the newest backup.
+    pub fn set_backed_up_revision(&self, revision: u64) {
         self.state().backed_up_revision = revision;
     }
 
     /// Returns, once, the warning that the bucket has a later backup than the restored one.
-    pub(crate) fn take_restore_warning(&self) -> Option<String> {
+    pub fn take_restore_warning(&self) -> Option<String> {
         self.state().restore_warning.take()
     }
 
     /// Forgets the results of backups in earlier terms.
-    pub(crate) fn forget_backups(&self) {
+    pub fn forget_backups(&self) {
         let mut state = self.state();
         state.last_backup_ms = None;
         state.backup_problem = None;
@@ -166,7 +172,7 @@ async fn later_backup(bucket: &Bucket, known: &BTreeSet<String>) -> Result<Optio
 }
 
 /// Returns the uids of the snapshots in a namespace, or in all.
-pub(crate) fn snapshot_uids(view: &View, namespace: Option<&str>) -> BTreeSet<String> {
+pub fn snapshot_uids(view: &View, namespace: Option<&str>) -> BTreeSet<String> {
     let records = SNAPSHOT_KINDS.into_iter().flat_map(|kind| view.list(kind, namespace));
     records.map(|record| record.metadata().uid.clone()).collect()
 }

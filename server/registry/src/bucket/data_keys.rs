@@ -9,14 +9,13 @@ use boss_proto::{
     v1::{ObjectMeta, OwnerReference, Secret},
 };
 
-use super::{
-    leader::{Leader, Write},
-    was_written,
+use crate::{
+    bucket::{DATA_KEY, Storage, data_key_secret},
+    leader::{Leader, Write, was_written},
 };
-use crate::bucket::{DATA_KEY, Storage, data_key_secret};
 
 /// Returns the namespace's data key, creating it if there is none.
-pub(crate) async fn ensure(
+pub async fn ensure(
     leader: &Leader,
     storage: &Storage,
     namespace: &str,

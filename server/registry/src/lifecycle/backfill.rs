@@ -6,9 +6,10 @@ use std::time::Duration;
 use boss_base::{backoff::Backoff, tasks::OnExit};
 use boss_proto::{ids::ServerId, peer::v1::RevisionRange};
 use boss_raft::Handle;
+use boss_server_access::error::Error;
 
 use super::{Batch, LifecycleLog};
-use crate::{error::Error, writes::Peers};
+use crate::writes::Peers;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
@@ -27,7 +28,7 @@ impl LifecycleLog {
     }
 
     /// Returns the newest events of a range for another server.
-    pub(crate) async fn export(&self, range: RevisionRange) -> Result<Batch, Error> {
+    pub async fn export(&self, range: RevisionRange) -> Result<Batch, Error> {
         if self.0.store.end() < range.through {
             return Err(Error::Unavailable("this server has not reached the revision".to_owned()));
         }

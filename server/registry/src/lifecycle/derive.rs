@@ -19,9 +19,8 @@ use boss_raft::{
     AppliedChanges,
     state::{Change, Event, EventKind, Outcome, Record, Registry},
 };
+use boss_server_access::audit::truncate;
 use serde::Deserialize;
-
-use crate::audit::truncate;
 
 /// The size limit of an event's labels, and of its E2B metadata. Pairs that do not fit are omitted.
 const MAP_BYTES_MAX: usize = 4 * 1024;

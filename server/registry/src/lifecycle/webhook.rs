@@ -8,7 +8,6 @@ mod window;
 use std::{sync::Arc, time::Duration};
 
 use boss_base::{backoff::Backoff, net::Network, tasks::OnExit};
-use boss_gateway::proxy::upstream::HttpClient;
 use boss_proto::{
     egress::Entry,
     kind::Kind,
@@ -16,14 +15,15 @@ use boss_proto::{
     selector::Selector,
     v1::{LifecycleEvent, LifecycleWebhook, LifecycleWebhookStatus},
 };
+use boss_proxy::upstream::HttpClient;
 use boss_raft::{Exporter, Handle};
+use boss_server_access::{error::Error, sealing::Sealer};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use self::{sender::Sender, window::Window};
 use super::{LifecycleLog, Query, Settings, time_ms};
-use crate::{error::Error, sealing::Sealer};
 
 /// The number of undelivered events in memory below which more are read.
 const WINDOW_EVENTS: usize = 512;
@@ -57,7 +57,7 @@ impl Dispatcher {
     }
 
     /// Delivers the events after the revision in `status`, until the guard is dropped.
-    pub(crate) fn start(
+    pub fn start(
         self: &Arc<Self>,
         webhook: LifecycleWebhook,
         namespace_uid: String,

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use boss_proto::{ids::Revision, key::Key, kind::Kind};
 use boss_raft::state::{Record, View, rbac::Attributes};
-
-use super::Error;
-use crate::{admission::authorize, auth::Identity};
+use boss_server_access::{auth::Identity, error::read::Error};
+use boss_server_admission::authorize;
 
 /// A read of a past revision.
 pub(super) struct HistoricalRead<'a> {

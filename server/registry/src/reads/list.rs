@@ -11,13 +11,13 @@ use boss_proto::{
     selector::{Field, Selector},
 };
 use boss_raft::state::{Candidates, Record};
+use boss_server_access::{auth::Identity, error::read::Error};
 use bytes::Bytes;
 
 use super::{
-    CollectionAccess, Consistency, Error, Reads, RequestedRevision, historical::HistoricalRead,
+    CollectionAccess, Consistency, Reads, RequestedRevision, historical::HistoricalRead,
     token::Token,
 };
-use crate::auth::Identity;
 
 /// The framing overhead of each object: a tag and a length.
 const FRAME_BYTES: usize = 8;

@@ -8,10 +8,10 @@ use boss_proto::{
     limits::PAGE_TOKEN_BYTES_MAX,
 };
 use boss_raft::state::Digest;
+use boss_server_access::error::{Refusal, read::Error};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{Error, list::ListQuery};
-use crate::admission::Refusal;
+use super::list::ListQuery;
 
 /// The first byte of a token. A token in another format comes from another version of Boss.
 const FORMAT: u8 = 2;

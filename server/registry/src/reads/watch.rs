@@ -16,6 +16,7 @@ use std::{
 use boss_base::{
     bugs::{self, Bug},
     cached,
+    metric_definitions::server as metric,
 };
 use boss_proto::{
     ids::{NodeName, Revision},
@@ -27,15 +28,16 @@ use boss_raft::{
     WatchFilter, Watcher,
     state::{Record, View},
 };
+use boss_server_access::{auth::Identity, error::read::Error};
+use boss_server_admission::check_credential;
 use futures_util::Stream;
 use tokio::time::Sleep;
 
 use self::initial::InitialList;
 pub(super) use self::selection::Departures;
 use super::{
-    CollectionAccess, Error, Reads, ReadsState, historical::HistoricalRead, watch_limits::OpenWatch,
+    CollectionAccess, Reads, ReadsState, historical::HistoricalRead, watch_limits::OpenWatch,
 };
-use crate::{admission::check_credential, auth::Identity, metric_definitions as metric};
 
 /// The interval at which an idle watch checks its credential and sends a bookmark. Permissions are
 /// also checked before any event is sent.

@@ -10,16 +10,14 @@ use std::{
     task::Context,
 };
 
-use boss_base::cached;
+use boss_base::{cached, metric_definitions::server::WATCHES_OPEN};
 use boss_proto::limits::{NODE_WATCHES_MAX, WATCHES_MAX, WATCHES_RESERVED};
 use boss_raft::state::rbac::service_account_of;
-use futures_util::task::AtomicWaker;
-
-use super::Error;
-use crate::{
+use boss_server_access::{
     auth::{ADMINS_GROUP, Identity, Role},
-    metric_definitions::WATCHES_OPEN,
+    error::read::Error,
 };
+use futures_util::task::AtomicWaker;
 
 /// The open watches of all owners. Clones share them.
 #[derive(Clone)]

@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use boss_raft::state::{Digest, View};
+use boss_server_access::error::Refusal;
+use boss_server_admission::webhooks::{Call, Calls, Response};
 use tokio::{
     sync::oneshot::{self, error::TryRecvError},
     time::Instant,
 };
 
 use super::{WAIT_MAX, Webhooks};
-use crate::admission::{
-    Refusal,
-    webhooks::{Call, Calls, Response},
-};
 
 /// The bounds of the delay before a retry, which grows with the time already waited.
 const RETRY_MS_MIN: u32 = 2;

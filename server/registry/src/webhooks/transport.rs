@@ -1,49 +1,50 @@
 //! Sends a review to a URL, or through the tunnels to a pod of a Service.
 
-use boss_gateway::proxy::{
-    Endpoint, Failure, Socket,
-    ingress::Backend,
-    upstream::{Trust, connect_tls},
-};
 use boss_proto::{
     ids::Uid,
     key::Key,
     kind::Kind,
     v1::{ServiceBackendPort, WebhookEndpoint, WebhookService},
 };
+use boss_proxy::{
+    Endpoint, Failure, Socket,
+    ingress::Backend,
+    upstream::{Trust, connect_tls},
+};
 use boss_raft::state::Digest;
+use boss_server_admission::webhooks::Call;
+use boss_server_objects::ingress::endpoints;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::Uri;
 use serde_json::Value;
 
 use super::Webhooks;
-use crate::{
-    admission::webhooks::Call,
-    ingress::{self, endpoints},
-};
 
 /// The version of `AdmissionReview` whose responses need not repeat the kind and the uid.
 const V1BETA1: &str = "admission.k8s.io/v1beta1";
 
 impl Webhooks {
     /// Makes one call, and returns the `response` of the review.
-    pub(crate) async fn send(&self, call: Call) -> Result<Value, String> {
-        let Call { name, endpoint, timeout, mut review } = call;
-        review["request"]["uid"] = Uid::random().as_str().into();
-        let url = format!("{}?timeout={}s", url_of(&endpoint), timeout.as_secs());
-        let post = Box::pin(self.post(&endpoint, &url, review.to_string().into()));
-        let result = tokio::time::timeout(timeout, post)
-            .await
-            .unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
-            .map_err(|problem| format!("failed to call webhook: Post {url:?}: {problem}"))
-            .and_then(|body| {
-                read_response(&review, &body)
-                    .map_err(|problem| format!("received invalid webhook response: {problem}"))
-            });
-        if let Err(problem) = &result {
-            tracing::debug!(webhook = %name, %problem, "a webhook call failed");
-        }
-        result
+    pub fn send(&self, call: Call) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let Call { name, endpoint, timeout, mut review } = call;
+            review["request"]["uid"] = Uid::random().as_str().into();
+            let url = format!("{}?timeout={}s", url_of(&endpoint), timeout.as_secs());
+            let post = Box::pin(self.post(&endpoint, &url, review.to_string().into()));
+            let result = tokio::time::timeout(timeout, post)
+                .await
+                .unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
+                .map_err(|problem| format!("failed to call webhook: Post {url:?}: {problem}"))
+                .and_then(|body| {
+                    read_response(&review, &body)
+                        .map_err(|problem| format!("received invalid webhook response: {problem}"))
+                });
+            if let Err(problem) = &result {
+                tracing::debug!(webhook = %name, %problem, "a webhook call failed");
+            }
+            result
+        })
     }
 
     async fn post(
@@ -82,11 +83,7 @@ impl Webhooks {
     }
 
     /// Returns a few ready pods of the Service. Their connections count against `caller`.
-    pub(crate) fn resolve(
-        &self,
-        service: &WebhookService,
-        caller: &str,
-    ) -> Result<Vec<Endpoint>, String> {
+    pub fn resolve(&self, service: &WebhookService, caller: &str) -> Result<Vec<Endpoint>, String> {
         let backend = Backend {
             service: Key::new(Kind::Service, &*service.namespace, &*service.name),
             port: ServiceBackendPort { name: String::new(), number: service.port().unsigned_abs() },
@@ -103,17 +100,12 @@ impl Webhooks {
     }
 
     /// Connects to the first of these pods that accepts a connection.
-    pub(crate) async fn dial(&self, pods: &[Endpoint]) -> Result<Box<dyn Socket>, Failure> {
-        let sessions = &self.0.deps.sessions;
+    pub async fn dial(&self, pods: &[Endpoint]) -> Result<Box<dyn Socket>, Failure> {
         let mut failure = Failure::NoEndpoint;
         for pod in pods {
-            if let Err(unconfirmed) = ingress::await_network_policies(sessions, pod).await {
-                failure = unconfirmed;
-                continue;
-            }
-            match sessions.dial(&ingress::dial_request(pod)).await {
-                Ok(connection) => return Ok(Box::new(connection)),
-                Err(error) => failure = ingress::to_failure(&error),
+            match self.0.deps.sessions.clone().connect(pod).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => failure = error,
             }
         }
         Err(failure)

@@ -13,14 +13,12 @@ use boss_raft::{
     ApplyVersion, ProposeError,
     state::{Outcome, View},
 };
+use boss_server_access::{auth::Identity, error::write::Error};
+use boss_server_admission::{self as admission, LeaderInputs, Write};
 use futures_util::future::try_join_all;
 use prost::Message;
 
-use super::{ADMISSIONS_MAX, Attempt, Error, IncomingWrite, ReplyWithWarnings, Writes};
-use crate::{
-    admission::{self, LeaderInputs, Write},
-    auth::Identity,
-};
+use super::{ADMISSIONS_MAX, Attempt, IncomingWrite, ReplyWithWarnings, Writes};
 
 /// The number of pods that wait for their webhooks together.
 const CONCURRENT_ADMISSIONS: usize = 16;
@@ -28,7 +26,7 @@ const CONCURRENT_ADMISSIONS: usize = 16;
 impl IncomingWrite {
     /// A write that creates the pods of a fork. Below apply version 10 it is an ordinary
     /// transaction, which older servers understand.
-    pub(crate) fn forks(request: CreateForks, version: ApplyVersion) -> Self {
+    pub fn forks(request: CreateForks, version: ApplyVersion) -> Self {
         if version < ApplyVersion::WITH_SANDBOX_API {
             return to_txn(&request).into();
         }
@@ -55,7 +53,7 @@ impl Writes {
             let placements: Vec<_> = creates
                 .iter()
                 .take(COMMAND_OPERATIONS_MAX - 1)
-                .map_while(|create| self.0.place_on_create.place_one_of_many(&view, create))
+                .map_while(|create| self.0.placer.place_one_of_many(&view, create))
                 .collect();
             deduplicate(&mut creates);
             let compare = request.compare.clone();

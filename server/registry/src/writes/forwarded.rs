@@ -10,6 +10,10 @@ use boss_proto::{
         forwarded_outcome::Result as Forwarded,
     },
 };
+use boss_server_access::{
+    auth::Identity,
+    error::{status, write::Error},
+};
 use futures_util::{
     FutureExt, Stream, StreamExt,
     future::BoxFuture,
@@ -17,8 +21,7 @@ use futures_util::{
 };
 use prost::Message;
 
-use super::{Error, ReplyWithWarnings, Writes};
-use crate::{auth::Identity, error::status};
+use super::{ReplyWithWarnings, Writes};
 
 /// The maximum number of writes in progress from one stream, including queued ones. Above it, the
 /// stream is not read.

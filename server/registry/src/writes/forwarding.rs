@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use boss_base::{cached, failpoints};
+use boss_base::{cached, failpoints, metric_definitions::server as metric};
 use boss_proto::{
     ids::ServerId,
     peer::v1::{
@@ -11,19 +11,18 @@ use boss_proto::{
     },
 };
 use boss_raft::{ApplyVersion, Leadership};
+use boss_server_access::{
+    auth::Identity,
+    error::{status, write::Error},
+    flow_control::Purpose,
+};
+use boss_server_admission::{Write, upgrade::check_before_forwarding, webhooks::are_configured};
 use bytes::Bytes;
 
 use super::{
-    Attempt, Error, IncomingWrite, Reply, ReplyWithWarnings, Writes,
+    Attempt, IncomingWrite, Reply, ReplyWithWarnings, Writes,
     forward_stream::{ForwardError, Outgoing},
     forwarded,
-};
-use crate::{
-    admission::{Write, upgrade::check_before_forwarding, webhooks::are_configured},
-    auth::Identity,
-    error::status,
-    flow_control::Purpose,
-    metric_definitions as metric,
 };
 
 /// A leader that is silent for this long is down or partitioned. The write's outcome is then
@@ -201,7 +200,7 @@ fn read_outcome(method: &str, outcome: ForwardedOutcome) -> Result<Attempt, Erro
 }
 
 /// Whether the connection failed before the request could have been sent.
-pub(crate) fn is_connect_error(status: &tonic::Status) -> bool {
+pub fn is_connect_error(status: &tonic::Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
         if error.is::<boss_base::tls::ConnectError>() {
@@ -216,10 +215,13 @@ pub(crate) fn is_connect_error(status: &tonic::Status) -> bool {
 mod tests {
     use boss_base::jwt;
     use boss_raft::state::credentials::InvalidCredential;
+    use boss_server_access::{
+        auth::{self, Method},
+        error::status::to_refusal,
+    };
     use tonic::Code;
 
     use super::*;
-    use crate::auth::{self, Method};
 
     /// Returns the code that a caller gets when the leader rejects its credential, and whether that
     /// is retryable.
@@ -228,7 +230,7 @@ mod tests {
         let Err(error) = read_outcome("/boss.v1.Registry/Create", outcome) else {
             panic!("the write must be rejected")
         };
-        let refusal = status::to_refusal(&error.into());
+        let refusal = to_refusal(&error.into());
         (Code::from_i32(refusal.code), refusal.info.unwrap().retryable)
     }
 

@@ -5,10 +5,9 @@ use boss_raft::{
     Handle,
     network::{INCARNATION_HEADER, read_incarnation},
 };
+use boss_server_access::error::Error;
 use http::HeaderMap;
 use tonic::{Request, Status, service::Interceptor};
-
-use crate::error::Error;
 
 /// An interceptor that adds this server's incarnation to each outgoing request.
 #[derive(Clone)]

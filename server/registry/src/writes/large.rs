@@ -7,14 +7,15 @@ use boss_proto::{
     raft::v1::{Operation, operation::Action},
 };
 use boss_raft::state::View;
-use prost::Message;
-
-use super::{Error, IncomingWrite, Writes, wire::key_of};
-use crate::{
-    admission::Write,
+use boss_server_access::{
     auth::Identity,
+    error::write::Error,
     flow_control::{Permit, Purpose},
 };
+use boss_server_admission::Write;
+use prost::Message;
+
+use super::{IncomingWrite, Writes, wire::key_of};
 
 /// Returns an operation's cost for the log and apply, in bytes: its own size, or that of the large
 /// objects that it refers to.

@@ -11,12 +11,10 @@ use boss_raft::{
     ProposeError,
     state::{Outcome, Record, Rejection, View},
 };
+use boss_server_access::{auth::Identity, error::write::Error};
+use boss_server_admission::{self as admission, LeaderInputs, pools::Claims};
 
-use super::{ADMISSIONS_MAX, Attempt, Error, IncomingWrite, Reply, ReplyWithWarnings, Writes};
-use crate::{
-    admission::{self, LeaderInputs, pools::Claims},
-    auth::Identity,
-};
+use super::{ADMISSIONS_MAX, Attempt, IncomingWrite, Reply, ReplyWithWarnings, Writes};
 
 /// The pods that a request has claimed so far.
 #[derive(Default)]

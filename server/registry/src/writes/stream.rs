@@ -20,20 +20,20 @@ use boss_proto::{
     wire::Wire,
 };
 use boss_raft::{ProposeError, state::Outcome};
+use boss_server_access::{
+    auth::Identity,
+    error::{Refusal, status, write::Error},
+    flow_control::{Permit, Purpose, QueueFull},
+};
+use boss_server_admission::{self as admission, Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 
 use self::{backlog::Backlog, draft::EntryBuilder, permits::PermitSource};
 use super::{
-    Attempt, Error, IncomingWrite, Reply, ReplyWithWarnings, Writes, generates_name, large, wire,
+    Attempt, IncomingWrite, Reply, ReplyWithWarnings, Writes, generates_name, large, wire,
 };
-use crate::{
-    admission::{self, Refusal, Write},
-    auth::Identity,
-    error::status,
-    flow_control::{Permit, Purpose, QueueFull},
-    scheduler::place_on_create::AssumedPlacement,
-};
+use crate::writes::placement::AssumedPlacement;
 
 /// The maximum number of entries in flight from one stream. Writes that arrive meanwhile are
 /// batched for the next.
@@ -265,7 +265,7 @@ where
                     self.track(key.as_ref(), &operation);
                     let state = State::Proposed(Box::new(streamed));
                     let warnings = admission::warnings(&operation);
-                    let placed = self.writes.0.place_on_create.place(&view, &operation);
+                    let placed = self.writes.0.placer.place(&view, &operation);
                     draft.add(operation, weight, placed.as_ref().map(AssumedPlacement::binding));
                     entry_writes.push(EntryWrite {
                         sequence,

@@ -3,23 +3,25 @@
 
 use std::sync::{Arc, OnceLock};
 
+use boss_base::metric_definitions::server as metric;
 use boss_proto::{
     ids::ServerId,
     peer::v1::{ForwardedStreamWrites, StreamOpening, forwarded_stream_writes::Body},
     v1::{WriteStreamRequest, WriteStreamResponse},
 };
+use boss_server_access::{
+    auth::Identity,
+    error::{status, write::Error},
+};
+use boss_server_admission::upgrade::check_before_forwarding;
 use futures_util::{
     Stream, StreamExt, future,
     stream::{self, BoxStream},
 };
 
-use super::{Error, LEADER_WAIT_TIMEOUT, Writes, stream::WriteStream, wire::from_streamed};
-use crate::{
-    admission::upgrade::check_before_forwarding, auth::Identity, error::status,
-    metric_definitions as metric,
-};
+use super::{LEADER_WAIT_TIMEOUT, Writes, stream::WriteStream, wire::from_streamed};
 
-type Responses = BoxStream<'static, Result<WriteStreamResponse, Error>>;
+pub(crate) type Responses = BoxStream<'static, Result<WriteStreamResponse, Error>>;
 
 impl Writes {
     /// Opens a write stream of an authenticated caller on the current leader.
@@ -124,15 +126,15 @@ fn stream_error(status: &tonic::Status) -> Error {
 #[cfg(test)]
 mod tests {
     use boss_base::jwt;
+    use boss_server_access::{auth, error::status::to_status};
     use tonic::Code;
 
     use super::*;
-    use crate::auth;
 
     #[test]
     fn a_stream_rejected_only_by_the_leaders_clock_is_retryable() {
         let refused = Error::from(auth::Error::Token(jwt::TokenError::NotYetValid));
-        let returned = status::to_status(&stream_error(&status::to_status(&refused.into())).into());
+        let returned = to_status(&stream_error(&to_status(&refused.into())).into());
         assert_eq!(
             (returned.code(), returned.message()),
             (Code::Unavailable, "by the leader's clock the token is not valid yet")

@@ -13,14 +13,15 @@ use boss_proto::{
     wire::Wire,
 };
 use boss_raft::state::{Record, TxnOpResult};
+use boss_server_access::{
+    error::{Refusal, write::Error},
+    sealing::{Sealer, redacted, redacted_bytes},
+};
+use boss_server_admission::Write;
 use bytes::Bytes;
 use prost::{DecodeError, Message};
 
-use super::{Error, forks, generates_name};
-use crate::{
-    admission::{Refusal, Write},
-    sealing::{Sealer, redacted, redacted_bytes},
-};
+use super::{forks, generates_name};
 
 const CREATE: &str = "/boss.v1.Registry/Create";
 const UPDATE: &str = "/boss.v1.Registry/Update";
@@ -107,7 +108,7 @@ impl IncomingWrite {
     /// Returns the method and the encoded request.
     pub(super) fn encode(&self) -> (&'static str, Bytes) {
         match self {
-            Self::Decoded(write) => write.encode(),
+            Self::Decoded(write) => encode_write(write),
             Self::Encoded(method, request) => (*method, request.to_vec().into()),
             Self::Forks(request) => (FORK, request.to_vec().into()),
         }
@@ -297,24 +298,6 @@ fn txn_result(sealer: &Sealer, part: TxnOpResult, revision: u64) -> Result<TxnOu
     })
 }
 
-impl Write {
-    /// Returns the method and the encoded request.
-    fn encode(&self) -> (&'static str, Bytes) {
-        let (method, encoded) = match self {
-            Self::Create(request) => (CREATE, request.to_vec()),
-            Self::Update(request) => (UPDATE, request.to_vec()),
-            Self::UpdateStatus(request) => (UPDATE_STATUS, request.to_vec()),
-            Self::Patch(request) => (PATCH, request.to_vec()),
-            Self::Apply(request) => (APPLY, request.to_vec()),
-            Self::Delete(request) => (DELETE, request.to_vec()),
-            Self::Txn(request) => (TXN, request.to_vec()),
-            Self::Claim(request) => (CLAIM, request.to_vec()),
-            Self::DeleteCollection(request) => (DELETE_COLLECTION, request.to_vec()),
-        };
-        (method, Bytes::from(encoded))
-    }
-}
-
 /// Whether the write is a deletion.
 pub(super) fn is_deletion(streamed: &StreamedWrite) -> bool {
     matches!(streamed.operation, Some(streamed_write::Operation::Delete(_)))
@@ -338,7 +321,7 @@ pub(super) fn from_streamed(write: StreamedWrite) -> Result<Write, Error> {
 }
 
 /// Returns the key of the object that an admitted operation concerns.
-pub(crate) fn key_of(operation: &Operation) -> Option<Key> {
+pub fn key_of(operation: &Operation) -> Option<Key> {
     match operation.action.as_ref()? {
         Proposed::Create(create) => create.object.as_ref()?.key(),
         Proposed::Update(update) => update.object.as_ref()?.key(),
@@ -353,6 +336,21 @@ pub(crate) fn key_of(operation: &Operation) -> Option<Key> {
     }
 }
 
+/// Returns the method and the encoded request.
+fn encode_write(write: &Write) -> (&'static str, Bytes) {
+    let (method, encoded) = match write {
+        Write::Create(request) => (CREATE, request.to_vec()),
+        Write::Update(request) => (UPDATE, request.to_vec()),
+        Write::UpdateStatus(request) => (UPDATE_STATUS, request.to_vec()),
+        Write::Patch(request) => (PATCH, request.to_vec()),
+        Write::Apply(request) => (APPLY, request.to_vec()),
+        Write::Delete(request) => (DELETE, request.to_vec()),
+        Write::Txn(request) => (TXN, request.to_vec()),
+        Write::Claim(request) => (CLAIM, request.to_vec()),
+        Write::DeleteCollection(request) => (DELETE_COLLECTION, request.to_vec()),
+    };
+    (method, Bytes::from(encoded))
+}
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -407,7 +405,7 @@ mod tests {
             Write::Txn(TxnRequest { dry_run: true, ..TxnRequest::default() }),
         ];
         for write in writes {
-            let (method, request) = write.encode();
+            let (method, request) = encode_write(&write);
             assert_eq!(
                 IncomingWrite::decode(method, request).and_then(|sent| Ok(sent.to_write()?)),
                 Ok(write)

@@ -1,7 +1,8 @@
 //! Tests of placement explanations on small clusters.
 
-use super::super::tests::{cluster, pod, spec};
-use super::*;
+use boss_server_fixtures::{pod, spec};
+
+use super::{super::tests::cluster, *};
 
 #[test]
 fn every_node_has_its_verdict_and_the_best_comes_first() {

@@ -1,12 +1,15 @@
 //! Tests of inter-pod affinity, anti-affinity and topology spread on small clusters.
 
+use boss_server_fixtures::{pod, spec};
 use proptest::prelude::*;
 
-use super::super::{
-    place,
-    tests::{cluster, labelled, pod, spec},
+use super::{
+    super::{
+        place,
+        tests::{cluster, labelled},
+    },
+    *,
 };
-use super::*;
 
 const NODES: &str = "a1 label=zone:a | a2 label=zone:a | b1 label=zone:b | b2 label=zone:b | c1";
 

@@ -17,7 +17,7 @@ use boss_raft::state::{
     feasible::{HOSTNAME_LABEL, ResourceAmounts, is_cordoned, is_eligible},
 };
 
-use crate::scheduler::{Cluster, cluster::Candidate};
+use crate::{Cluster, cluster::Candidate};
 
 pub(super) struct Group {
     pub(super) record: Arc<Record>,

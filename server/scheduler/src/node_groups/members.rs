@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use boss_proto::{
     ids::NodeName,
-    key::Key,
     kind::Kind,
     lifetime::unix_ms,
     limits::NODE_GROUP_SIZE_MAX,
@@ -19,13 +18,12 @@ use boss_raft::state::{
     View,
     feasible::{HOSTNAME_LABEL, is_cordoned},
 };
+use boss_server_objects::nodes::{STARTING_LABEL, find_node, is_ready};
 
 use super::{
-    STARTING_LABEL,
     group::{Group, daemon_templates, is_daemon},
     scale_in,
 };
-use crate::scheduler::state::is_ready;
 
 /// How long an agent has to register again after its Node was deleted.
 const REGISTRATION_SECONDS: u32 = 60;
@@ -124,14 +122,11 @@ fn known_data(view: &View, name: &str) -> Option<String> {
         .or_else(|| scale_in::only_imported_image(view, name, &stays))
 }
 
-pub(super) fn find_node<'v>(view: &'v View, name: &str) -> Option<&'v Node> {
-    view.get(&Key::cluster(Kind::Node, name))?.node()
-}
-
 /// Whether the node is Ready, has started, and has reported its resources.
 fn is_up(node: &Node) -> bool {
     !is_starting(node)
-        && is_ready(node.status.as_ref().filter(|status| status.allocatable.is_some()))
+        && is_ready(node)
+        && node.status.iter().any(|status| status.allocatable.is_some())
 }
 
 pub(super) fn accepts_pods(node: &Node) -> bool {
@@ -143,8 +138,8 @@ fn is_starting(node: &Node) -> bool {
 }
 
 /// Returns a starting node without its cordon, once the pods of its DaemonSets are bound.
-pub(crate) fn finish_start(view: &View, node: &Node, now_ms: u64) -> Option<Node> {
-    if !is_starting(node) || !is_ready(node.status.as_ref()) {
+pub fn finish_start(view: &View, node: &Node, now_ms: u64) -> Option<Node> {
+    if !is_starting(node) || !is_ready(node) {
         return None;
     }
     let mut node = node.clone();

@@ -22,15 +22,13 @@ use boss_raft::state::{
     Record, View,
     feasible::{ResourceAmounts, is_cordoned},
 };
+use boss_server_objects::{moves::obstacle as move_obstacle, nodes::find_node};
 
 use super::{
     group::{Group, allocatable, is_daemon, used},
-    members::{accepts_pods, find_node},
+    members::accepts_pods,
 };
-use crate::{
-    controllers::workloads::moves::move_obstacle,
-    scheduler::{Cluster, moves::first_target},
-};
+use crate::{Cluster, moves::first_target};
 
 /// Cluster Autoscaler's annotation of a node that must stay.
 const SCALE_DOWN_DISABLED: &str = "cluster-autoscaler.kubernetes.io/scale-down-disabled";

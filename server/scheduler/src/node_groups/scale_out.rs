@@ -15,7 +15,7 @@ use boss_raft::state::{
 };
 
 use super::group::{Group, allocatable};
-use crate::scheduler::{
+use crate::{
     Cluster, Evaluator, cluster::Candidate, find_placement, inter_pod::InterPodConstraints,
     place_on, waiting,
 };

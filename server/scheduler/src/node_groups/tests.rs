@@ -8,13 +8,10 @@ use boss_proto::{
     v1::{NodeGroup, Object, OwnerReference, object::Body},
 };
 use boss_raft::state::ApplyVersion;
+use boss_server_fixtures::{node, pod, registry_at_version, spec, view_after};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{
-    controllers::testing::{registry_at_version, view_after},
-    scheduler::tests::{node, pod, spec},
-};
 
 struct World {
     groups: Vec<NodeGroup>,

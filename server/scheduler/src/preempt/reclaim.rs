@@ -10,13 +10,13 @@ use boss_proto::ids::NodeName;
 use boss_raft::state::Record;
 
 use super::{Cause, Preemption, Simulation, is_resolvable_by_preemption, reprieve_order};
-use crate::scheduler::{Cluster, NoFit, cluster::priority_of, shares::Amounts};
+use crate::{Cluster, NoFit, cluster::priority_of, shares::Amounts};
 
 /// The number of pods of one namespace that wait for their victims at the same time.
 const CONCURRENT_MAX: usize = 32;
 
 /// Whether the pod is within the guaranteed share of its namespace.
-pub(in crate::scheduler) fn may_reclaim(cluster: &Cluster, pod: &Record) -> bool {
+pub(crate) fn may_reclaim(cluster: &Cluster, pod: &Record) -> bool {
     let tenant = cluster.shares.tenant(&pod.key.namespace);
     let requested = Amounts::requested(pod);
     let reserved =
@@ -29,7 +29,7 @@ pub(in crate::scheduler) fn may_reclaim(cluster: &Cluster, pod: &Record) -> bool
 }
 
 /// Finds victims in namespaces that use more than their guaranteed share.
-pub(in crate::scheduler) fn reclaim(
+pub(crate) fn reclaim(
     cluster: &mut Cluster,
     pod: &Arc<Record>,
     no_fit: &NoFit,

@@ -1,10 +1,14 @@
 //! Tests of victim selection on small clusters.
 
-use super::super::{
-    place,
-    tests::{cluster, labelled, pod, spec},
+use boss_server_fixtures::{pod, spec};
+
+use super::{
+    super::{
+        place,
+        tests::{cluster, labelled},
+    },
+    *,
 };
-use super::*;
 
 /// Checks the victims for a pod of priority 10. Existing pods are written as
 /// `NAME:PRIORITY:SPEC@NODE`, and `none` means that no preemption is possible.

@@ -6,15 +6,15 @@ use boss_proto::{ids::NodeName, kind::Kind, selector::Selector, warm};
 use boss_raft::state::{Record, View};
 
 use super::{Cause, NODES_MAX, Preemption, Simulation};
-use crate::scheduler::Cluster;
+use crate::Cluster;
 
 /// Whether the record is an unclaimed warm sandbox.
-pub(in crate::scheduler) fn is_warm(record: &Record) -> bool {
+pub(crate) fn is_warm(record: &Record) -> bool {
     record.is_pod_matching(|pod| pod.is_warm)
 }
 
 /// Finds a node on which the pod fits without the warm sandboxes. A bound pod keeps its node.
-pub(in crate::scheduler) fn preempt_warm(
+pub(crate) fn preempt_warm(
     cluster: &mut Cluster,
     pod: &Arc<Record>,
     view: &View,

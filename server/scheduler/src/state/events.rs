@@ -7,9 +7,10 @@ use boss_raft::state::{
     Event, EventKind, Record,
     feasible::{HOSTNAME_LABEL, is_halted},
 };
+use boss_server_objects::nodes::is_ready;
 
-use super::{SchedulerState, is_ready};
-use crate::scheduler::{
+use super::SchedulerState;
+use crate::{
     order::{Operation, Rank, awaits_binding, awaits_resume, is_hibernation_requested},
     pressures,
 };
@@ -186,7 +187,7 @@ pub(super) fn affects_placement(before: &Record, current: &Record) -> bool {
     };
     old.spec != new.spec
         || before.metadata().labels != current.metadata().labels
-        || is_ready(old.status.as_ref()) != is_ready(new.status.as_ref())
+        || is_ready(old) != is_ready(new)
         || !pressures(old.status.as_ref()).eq(pressures(new.status.as_ref()))
         || before.is_terminating() != current.is_terminating()
         || relevant_fields(&old.status) != relevant_fields(&new.status)

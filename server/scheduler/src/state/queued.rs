@@ -12,9 +12,10 @@ use boss_raft::state::{
     feasible::{Rejected, check_capacity, is_halted},
     quota::QuotaForecast,
 };
+use boss_server_objects::nodes::is_ready;
 
-use super::{Plan, PlanContext, SchedulerState, is_ready};
-use crate::scheduler::{
+use super::{Plan, PlanContext, SchedulerState};
+use crate::{
     NoFit, Placement, Preemption,
     blocked::Blocker,
     cluster::priority_of,
@@ -176,10 +177,7 @@ impl SchedulerState {
     fn fits_silent_node(&self, no_fit: &NoFit) -> bool {
         no_fit.rejected.iter().any(|(name, reasons)| {
             matches!(reasons[..], [Rejected::NotReady])
-                && self
-                    .cluster
-                    .candidate(name)
-                    .is_some_and(|own| is_ready(own.node.status.as_ref()))
+                && self.cluster.candidate(name).is_some_and(|own| is_ready(own.node))
         })
     }
 

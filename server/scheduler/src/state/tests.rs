@@ -1,9 +1,9 @@
 //! Tests how the scheduler's state plans, preempts and wakes pods.
 
 use boss_raft::state::{Event, EventKind};
+use boss_server_fixtures::{node, pod, spec};
 
-use super::super::tests::{labelled, node, pod, spec};
-use super::{events::affects_placement, *};
+use super::{super::tests::labelled, events::affects_placement, *};
 
 fn state_with(nodes: &[&str]) -> SchedulerState {
     let mut state = SchedulerState::default();

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use boss_proto::{object::Resource, v1};
 use boss_raft::state::Record;
+use boss_server_fixtures::{pod, record, spec};
 
-use super::{check, cluster, place, pod, record, spec};
-use crate::scheduler::Cluster;
+use super::{check, cluster, place};
+use crate::Cluster;
 
 fn snapshot(namespace: &str, node: &str) -> Arc<Record> {
     let mut snapshot = v1::PodSnapshot::default();

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{check, cluster, pod, spec};
-use crate::scheduler::place;
+use boss_server_fixtures::{pod, spec};
+
+use super::{check, cluster};
+use crate::place;
 
 #[test]
 fn a_profile_outranks_speed_but_not_the_preferences_of_the_pod() {

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use boss_proto::v1::{EnvVar, PodSpec};
+use boss_server_fixtures::{node, pod, spec};
 
 use super::{
     super::{Cluster, EVALUATED_MIN, FEASIBLE_MIN, place},
-    EVALUATED, labelled, node, pod, spec,
+    EVALUATED, labelled,
 };
 
 const NODES: usize = 1_000;

@@ -12,18 +12,14 @@ use boss_proto::{
     v1::{self, build_call::Body, build_contexts_server::BuildContexts},
 };
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{audit::Subject, auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_registry::reads::{Consistency, Reads};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{choose_node, read_response};
-use crate::{
-    admission::authorize,
-    audit::Subject,
-    auth::Identity,
-    error::Error,
-    reads::{Consistency, Reads},
-    sessions::Sessions,
-};
+use crate::Sessions;
 
 const DIGESTS_MAX: usize = 10_000;
 /// The timeout for the first message of an upload, which is read before the caller is authorized.
@@ -34,7 +30,7 @@ type Chunks = Streaming<v1::UploadContextRequest>;
 
 /// The `boss.v1.BuildContexts` gRPC service.
 #[derive(Clone)]
-pub(crate) struct BuildContextsService {
+pub struct BuildContextsService {
     sessions: Arc<Sessions>,
     reads: Reads,
 }
@@ -42,7 +38,7 @@ pub(crate) struct BuildContextsService {
 impl BuildContextsService {
     /// Creates the service, which reads from `reads` and reaches agents through `sessions`.
     #[must_use]
-    pub(crate) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
+    pub fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
         Self { sessions, reads }
     }
 

@@ -19,12 +19,13 @@ use boss_proto::{
     v1::{NetworkEncryption, Node, PeerNode, PeerPods, PeerTable, PeersUpdate},
 };
 use boss_raft::state::{Event, EventKind, View};
+use boss_server_admission::network_encryption;
+use boss_server_objects::nodes::pod_cidrs;
 
 use self::{
     dense::DenseNode,
     table::{Cursor, Table},
 };
-use crate::{admission::network_encryption, controllers::maintenance::pod_addresses::pod_cidrs};
 
 /// The pod addresses of one node by namespace, in ascending order.
 type Addresses = BTreeMap<String, Vec<Ipv4Addr>>;

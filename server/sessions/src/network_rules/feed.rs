@@ -9,11 +9,10 @@ use boss_proto::{
     v1::{NetworkRulesUpdate, PodNetworkRules},
 };
 use boss_raft::state::{Event, View};
-
-use super::{
+use boss_server_objects::network_policy::{
+    Query,
     peers::{Peer, PeerKey},
     rules,
-    shared::Query,
 };
 
 pub(super) struct Feed {
@@ -130,8 +129,9 @@ impl Feed {
 
 #[cfg(test)]
 mod tests {
+    use boss_server_fixtures::registry_of;
+
     use super::*;
-    use crate::controllers::testing::registry_of;
 
     #[test]
     fn each_namespace_is_visited_once_however_many_pods_it_has() {

@@ -13,25 +13,13 @@ use boss_raft::{
     Handle, WatchError, WatchFilter, Watcher,
     state::{Event, View},
 };
+use boss_server_objects::network_policy::Query;
 use tokio::{sync::watch, time::Instant};
 
 /// After an evaluation, changes are batched for at least this long, and for `PAUSE_FACTOR` times
 /// the evaluation time.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_FACTOR: u32 = 10;
-
-/// A query over the registry.
-pub(super) trait Query: Clone + Send + Sync + 'static {
-    /// A key that is equal for queries with the same result.
-    type Key: Ord + Send + 'static;
-    type Output: PartialEq + Send + Sync + 'static;
-
-    fn key(&self) -> Self::Key;
-    /// Returns the objects that the result depends on.
-    fn watch_filters(&self) -> Vec<WatchFilter>;
-    fn is_changed_by(&self, view: &View, event: &Event) -> bool;
-    fn evaluate(&self, view: &View) -> Self::Output;
-}
 
 /// A subscription to a query. Holds `None` until the first result.
 pub(super) type Subscription<A> = watch::Receiver<Option<Arc<A>>>;

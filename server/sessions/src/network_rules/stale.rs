@@ -11,8 +11,7 @@ use boss_raft::{
     WatchFilter,
     state::{Event, EventKind, Record, View},
 };
-
-use super::{peers, policies_selecting, shared::Query};
+use boss_server_objects::network_policy::{Query, peers, rules::policies_selecting};
 
 /// The query for all stale nodes.
 #[derive(Debug, Clone, Copy)]

@@ -9,6 +9,8 @@ use boss_proto::{
     v1::{AddressAlias, AddressGroup, NetworkRulesUpdate, StaleNodes},
 };
 use boss_raft::{WatchError, WatchFilter, state::View};
+use boss_server_access::error::Error;
+use boss_server_objects::network_policy::peers::Member;
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, pending, select_all},
@@ -20,11 +22,9 @@ use super::{
     Sources,
     feed::Feed,
     peer_feed::PeerFeed,
-    peers::Member,
     shared::{Subscription, Watchers},
     stale::StaleQuery,
 };
-use crate::error::Error;
 
 pub(super) struct NodeStream {
     sources: Arc<Sources>,

@@ -12,11 +12,12 @@ use boss_proto::{
     v1::{AddressGroup, AllowList, AllowRule, IpBlock, NetworkRulesUpdate, Object},
 };
 use boss_raft::{WatchFilter, state::View};
+use boss_server_fixtures::{registry_of, view_after};
+use boss_server_objects::network_policy::{Query, peers, rules};
 use proptest::{collection::vec, option, prelude::*, sample::select, test_runner::RngSeed};
 use serde_json::{Value, json};
 
-use super::{feed::Feed, peers, rules, shared::Query, stream::group};
-use crate::controllers::testing::{registry_of, view_after};
+use super::{feed::Feed, stream::group};
 
 /// The namespaces, each with the value of its `team` label.
 const NAMESPACES: [(&str, &str); 3] = [("a", "red"), ("b", "red"), ("c", "blue")];

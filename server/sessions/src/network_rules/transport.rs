@@ -14,6 +14,7 @@ use boss_proto::{
     limits::REQUEST_BYTES_MAX,
     v1::{NetworkRulesUpdate, WatchNetworkRulesRequest, network_rules_server::SERVICE_NAME},
 };
+use boss_server_access::error::Error;
 use bytes::{BufMut, Bytes};
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, header::CONTENT_TYPE};
@@ -22,7 +23,6 @@ use prost::Message;
 use tonic::{Status, Streaming, body::Body, metadata::GRPC_CONTENT_TYPE, server::NamedService};
 
 use super::NetworkRulesService;
-use crate::error::Error;
 
 /// The size of the gRPC message prefix: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;

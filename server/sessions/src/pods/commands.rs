@@ -18,6 +18,7 @@ use boss_proto::{
         node_command_response::Body as NodeResponseBody,
     },
 };
+use boss_server_access::{audit::Subject, error::Error};
 use futures_util::{StreamExt, TryStreamExt, future::ready, stream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -27,7 +28,7 @@ use super::{
     node_calls::{failure_to_status, interrupted, pod_of},
     read_start,
 };
-use crate::{audit::Subject, error::Error, sessions::access::relay_until_revoked};
+use crate::access::relay_until_revoked;
 
 /// Command records exist until the pod is deleted, and a retried start must find them, so
 /// terminated pods are accepted.

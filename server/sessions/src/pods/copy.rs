@@ -10,11 +10,11 @@ use boss_proto::{
         FileStart, copy_request, copy_response, file_request, file_response, file_start::Operation,
     },
 };
+use boss_server_access::error::{Error, status};
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use tonic::{Response, Status};
 
 use super::{AuthorizedPod, PodsService, ResponseStream};
-use crate::error::{Error, status};
 
 impl PodsService {
     pub(super) async fn copy_archive(

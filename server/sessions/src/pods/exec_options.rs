@@ -5,8 +5,7 @@ use boss_proto::{
     limits::{COMMAND_ID_LEN_MAX, EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX},
     v1::{CommandSpec, ExecStart},
 };
-
-use crate::error::Error;
+use boss_server_access::error::Error;
 
 /// The maximum length of `USER:GROUP`: two names of 32 bytes and a colon.
 const USER_BYTES_MAX: usize = 65;

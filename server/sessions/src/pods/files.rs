@@ -12,8 +12,12 @@ use boss_proto::{
         file_response::Body as ResponseBody, file_start::Operation, files_server::Files,
     },
 };
+use boss_server_access::{audit::Subject, error::Error};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream, stream::BoxStream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -22,7 +26,6 @@ use super::{
     node_calls::{failure_to_status, interrupted, pod_of},
     read_start,
 };
-use crate::{audit::Subject, error::Error};
 
 /// Linux's `PATH_MAX`, without the zero byte.
 const PATH_BYTES_MAX: usize = 4_095;

@@ -1,7 +1,7 @@
 //! Code shared by the command and file RPCs: a stream of frames through the node's tunnel, and the
 //! mapping of its failures to statuses. Performs no authorization.
 
-use boss_client::tunnel::Refusal;
+use boss_client::tunnel::{Refusal, Socket as PodConnection};
 use boss_proto::{
     commands::{
         COMMAND_EXISTS, COMMAND_FINISHED, COMMAND_NOT_FOUND, DIRECTORY_NOT_EMPTY, FILE_ERROR,
@@ -12,14 +12,12 @@ use boss_proto::{
     kind::Kind,
     v1::{ContainerRef, SandboxFailure},
 };
+use boss_server_access::error::{Error, status};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
 use super::{AuthorizedPod, PodsService};
-use crate::{
-    error::{Error, status},
-    sessions::tunnels::{DialError, OpenPath, PodConnection},
-};
+use crate::tunnels::{DialError, OpenPath};
 
 /// The error reasons accepted from a node. A guest is untrusted and must not be able to imitate the
 /// server's own errors.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::tunnel::Refusal;
+use boss_client::tunnel::{Refusal, Socket as PodConnection};
 use boss_proto::{
     key::Key,
     limits::POD_CONNECTION_WINDOW_BYTES,
@@ -17,6 +17,7 @@ use boss_proto::{
         port_forward_request::Body as RequestBody, port_forward_response::Body as ResponseBody,
     },
 };
+use boss_server_access::error::{Error, status};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::{
@@ -27,10 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::ResponseStream;
-use crate::{
-    error::{Error, status},
-    sessions::tunnels::{DialError, PodConnection},
-};
+use crate::tunnels::DialError;
 
 const WINDOW_BYTES: usize = POD_CONNECTION_WINDOW_BYTES as usize;
 /// The minimum amount of credit returned at once.

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use boss_base::tasks::OnExit;
-use boss_client::tunnel::{Frames, Refusal};
+use boss_client::tunnel::{Frames, Refusal, Socket as PodConnection};
 use boss_proto::{
     ids::NodeName,
     key::Key,
@@ -17,6 +17,9 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{Record, View, WatchFilter, rbac::Attributes};
+use boss_server_access::{audit::Subject, error::Error};
+use boss_server_admission::authorize;
+use boss_server_registry::reads::parse_selection;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::{io::AsyncWriteExt, sync::mpsc};
@@ -29,14 +32,8 @@ use super::{
     port_forward::dial_error_to_status, webhooks::Connection,
 };
 use crate::{
-    admission::authorize,
-    audit::Subject,
-    error::Error,
-    reads::parse_selection,
-    sessions::{
-        access::{PodAccess, PodOperation},
-        tunnels::{DialError, OpenPath, PodConnection},
-    },
+    access::{PodAccess, PodOperation},
+    tunnels::{DialError, OpenPath},
 };
 
 /// A stopped pod may start again, and must then find its listener.
@@ -87,7 +84,7 @@ pub(super) async fn start(
         let record = get_pod(&view, &key, caller.pod_uid.as_deref())?;
         caller.pod_uid = Some(record.stable_uid().as_bytes().to_vec());
         let is_pending = record.bound_to().is_none()
-            && crate::sessions::waking::unavailable_sandbox(&view, &key).is_none();
+            && crate::waking::unavailable_sandbox(&view, &key).is_none();
         if confirm && (is_pending || !record.matches(&selector)) {
             return Ok(accepted.boxed());
         }

@@ -1,12 +1,10 @@
 //! Submits connections to pods to the admission webhooks that have `CONNECT` rules.
 
+use boss_server_access::error::Error;
+use boss_server_admission::webhooks::{Connect, has_reviewers};
 use serde_json::{Value, json};
 
 use super::{AuthorizedPod, PodsService};
-use crate::{
-    admission::webhooks::{Connect, has_reviewers},
-    error::Error,
-};
 
 /// A connection as Kubernetes describes it.
 #[derive(Clone, Copy)]

@@ -19,19 +19,22 @@ use boss_proto::{
     v1::{self, blobs_server::Blobs, snapshot_call::Body},
 };
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_objects::{
+    builds::{self, may_run_build},
+    image_indexes,
+    nodes::is_ready,
+    scan,
+    snapshots::Placement,
+    uses,
+};
+use boss_server_registry::reads::{Consistency, Reads};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::{blob_chunks, ready_first, usable_snapshot};
-use crate::{
-    auth::Identity,
-    bucket, builds,
-    controllers::workloads::snapshots::stored::Placement,
-    error::Error,
-    reads::{Consistency, Reads},
-    sessions::{Sessions, builds::may_run_build},
-};
+use crate::{Sessions, bucket_images};
 
 /// The maximum number of source nodes tried for an imported image.
 const SOURCES_MAX: usize = 3;
@@ -42,7 +45,7 @@ const READS_MAX: usize = 16;
 
 /// The gRPC services `boss.v1.Blobs` and `boss.v1.StorageBlobs`.
 #[derive(Clone)]
-pub(crate) struct BlobsService {
+pub struct BlobsService {
     sessions: Arc<Sessions>,
     reads: Reads,
     permits: Arc<Semaphore>,
@@ -51,7 +54,7 @@ pub(crate) struct BlobsService {
 impl BlobsService {
     /// Creates the service, which reads from `reads` and reaches agents through `sessions`.
     #[must_use]
-    pub(crate) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
+    pub fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
         Self { sessions, reads, permits: Arc::new(Semaphore::new(READS_MAX)) }
     }
 
@@ -106,7 +109,7 @@ impl Blobs for BlobsService {
         if !nodes.contains(&node_name) {
             return Err(Error::NotFound(format!("the source node no longer has {image}")).into());
         }
-        if node_name == bucket::images::SOURCE {
+        if node_name == bucket_images::SOURCE {
             let chunks = self.sessions.bucket_chunks(&view, &namespace, &snapshot_uid, &digest);
             return Ok(Response::new(chunks.await?));
         }
@@ -131,7 +134,7 @@ impl Blobs for BlobsService {
     ) -> Result<Response<v1::ImageUseList>, Status> {
         let identity = Identity::from_request(&request).map_err(Error::from)?;
         let (node, view) = self.calling_node(&identity).await?;
-        let items = crate::scan::scan(&view, || crate::uses::images(&view, &node));
+        let items = scan::scan(&view, || uses::images(&view, &node));
         Ok(Response::new(v1::ImageUseList { items }))
     }
 }
@@ -191,9 +194,9 @@ fn resolve_image(
         // The bucket responds sooner than a node that is down.
         nodes.retain(|name| {
             let node = view.get(&Key::cluster(Kind::Node, &**name));
-            node.and_then(|record| record.node()).is_some_and(super::is_ready)
+            node.and_then(|record| record.node()).is_some_and(is_ready)
         });
-        nodes.push(bucket::images::SOURCE.to_owned());
+        nodes.push(bucket_images::SOURCE.to_owned());
     }
     let spec = view
         .get(&key)
@@ -209,7 +212,7 @@ fn resolve_image(
     // Most snapshots of pods are used once, so only built images are indexed without a request.
     let is_built = spec.is_some_and(|spec| spec.pod_name.is_empty());
     Ok(v1::ResolvedImage {
-        is_indexable: is_built || view.get(&crate::image_indexes::key(&indexed)).is_some(),
+        is_indexable: is_built || view.get(&image_indexes::key(&indexed)).is_some(),
         snapshot_uid,
         content,
         nodes,
@@ -242,7 +245,7 @@ pub(super) fn nodes_with_imported_image(
     let full = full.to_string();
     let others = view.list(Kind::Node, None).filter(|record| record.key.name != requester.as_str());
     let holders = others.filter_map(|record| {
-        let images = &record.node().filter(|node| super::is_ready(node))?.status.as_ref()?.images;
+        let images = &record.node().filter(|node| is_ready(node))?.status.as_ref()?.images;
         let image = images.iter().find(|image| image.imported && image.names.contains(&full))?;
         Some((&record.key.name, &image.digest))
     });
@@ -286,9 +289,9 @@ mod tests {
         manifest,
         raft::v1::{UpdateStatus, operation::Action},
     };
+    use boss_server_fixtures::{registry_of, view_after};
 
     use super::*;
-    use crate::controllers::testing::{registry_of, view_after};
 
     const OBJECTS: [&str; 3] = [
         "kind: Namespace\nmetadata: {name: a}",

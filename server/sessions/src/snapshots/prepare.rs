@@ -14,17 +14,18 @@ use boss_proto::{
     v1::{self, image_index_request::Action, snapshot_call::Body},
 };
 use boss_raft::state::{View, rbac::Attributes};
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_admission::authorize;
+use boss_server_objects::{image_indexes::access, nodes::is_ready};
 
-use super::{CallError, blobs::nodes_with_imported_image, is_ready, ready_first, usable_snapshot};
-use crate::{
-    admission::authorize, auth::Identity, error::Error, image_indexes::access, sessions::Sessions,
-};
+use super::{CallError, blobs::nodes_with_imported_image, ready_first, usable_snapshot};
+use crate::Sessions;
 
 /// How often a request checks whether another node has finished indexing its image.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Sessions {
-    pub(in crate::sessions) async fn prepare_image(
+    pub(crate) async fn prepare_image(
         self: &Arc<Self>,
         identity: &Identity,
         view: View,

@@ -6,6 +6,8 @@ use boss_proto::{
     peer::v1::{ForwardedStream, ForwardedStreamOpening, LocateRequest, forwarded_stream},
     v1::{StreamFrame, stream_frame},
 };
+use boss_server_access::error::{Error, status};
+use boss_server_registry::writes::PeerClient;
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::oneshot;
@@ -13,11 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Input, Output, not_connected, tunnel_start};
-use crate::{
-    error::{Error, status},
-    sessions::Sessions,
-    writes::PeerClient,
-};
+use crate::Sessions;
 
 impl Sessions {
     /// Opens a stream through the server that holds the node's session.

@@ -9,6 +9,7 @@ use boss_proto::{
     ids::ServerId,
     v1::{OpenStream, StreamAnswer, StreamFrame, stream_frame::Body, to_node},
 };
+use boss_server_access::error::Error;
 use bytes::Bytes;
 use futures_util::{
     StreamExt,
@@ -22,10 +23,7 @@ use super::{
     table::{PendingDial, SECRET_LEN, StreamHandle, Streams, session_ended},
     tunnel_start,
 };
-use crate::{
-    error::Error,
-    sessions::{calls::unwrap_frame, table::Session},
-};
+use crate::{calls::unwrap_frame, table::Session};
 
 /// How long the agent may take to dial. It dials twice if the first address leads to another
 /// server.
@@ -72,7 +70,7 @@ impl Session {
 impl Streams {
     /// Accepts an agent's connection. Returns the frames to send it: the caller's input, and then
     /// nothing until the stream is closed.
-    pub(in crate::sessions) fn accept_connection(
+    pub(crate) fn accept_connection(
         self: &Arc<Self>,
         answer: &StreamAnswer,
         frames: Streaming<StreamFrame>,

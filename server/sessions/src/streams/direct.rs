@@ -13,12 +13,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Streams, decode_response};
-use crate::sessions::{Sessions, table::Session};
+use crate::{Sessions, table::Session};
 
 impl Sessions {
     /// Requests a direct tunnel. The agent's connection is looked up in `streams`. Also returns the
     /// stream of the relayed tunnel that carried the request.
-    pub(in crate::sessions) async fn request_direct_tunnel(
+    pub(crate) async fn request_direct_tunnel(
         &self,
         relayed: Dialer,
         streams: Arc<Streams>,

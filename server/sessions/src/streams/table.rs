@@ -8,12 +8,12 @@ use std::{
 
 use boss_base::constant_time;
 use boss_proto::v1::{CloseStream, StreamAnswer, StreamEnd, StreamFrame, ToNode, to_node};
+use boss_server_access::error::Error;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
 use super::Input;
-use crate::error::Error;
 
 /// A reserved slot in the session's outbound channel.
 type Slot = mpsc::OwnedPermit<Result<ToNode, Status>>;
@@ -41,7 +41,7 @@ struct Stream {
 
 /// The open streams of one session.
 #[derive(Default)]
-pub(in crate::sessions) struct Streams(Mutex<StreamMap>);
+pub(crate) struct Streams(Mutex<StreamMap>);
 
 #[derive(Default)]
 struct StreamMap {
@@ -106,7 +106,7 @@ impl Streams {
     }
 
     /// Records that the agent has ended a stream, or has declined to start it.
-    pub(in crate::sessions) fn end(&self, end: StreamEnd) {
+    pub(crate) fn end(&self, end: StreamEnd) {
         if let Some(dial) = self.lock().by_id.remove(&end.stream_id).and_then(|stream| stream.dial)
         {
             let _ = dial.caller.send(Err(end.error));
@@ -114,7 +114,7 @@ impl Streams {
     }
 
     /// Closes all streams, because the session has ended.
-    pub(in crate::sessions) fn close_all(&self) {
+    pub(crate) fn close_all(&self) {
         self.lock().by_id.clear();
     }
 

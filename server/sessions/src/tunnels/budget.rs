@@ -15,15 +15,20 @@ use super::OpenPath;
 
 /// The connection limit that has been reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
-pub(crate) enum LimitReached {
+pub enum LimitReached {
+    /// The limit of one caller.
     #[error("you have {} connections to pods through this server, which is the limit", self.max())]
     Caller,
+    /// The limit of one pod.
     #[error("the pod has {} connections through this server, which is the limit", self.max())]
     Pod,
+    /// The limit of one namespace.
     #[error("the namespace has {} connections through this server, which is the limit", self.max())]
     Namespace,
+    /// The limit of one node.
     #[error("the pod's node has {} connections through this server, which is the limit", self.max())]
     Node,
+    /// The limit of this server.
     #[error("this server has {} connections to pods, which is the limit", self.max())]
     Server,
 }

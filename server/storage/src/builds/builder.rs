@@ -12,6 +12,7 @@ use boss_proto::{
     v1::{self, BuildStatus, BuildStepStatus},
 };
 use boss_raft::state::{Outcome, Record, Rejection};
+use boss_server_controller::Write;
 use futures_util::FutureExt;
 use tokio::sync::watch;
 
@@ -21,7 +22,6 @@ use super::{
     is_unfinished,
     secrets::{self, Secrets},
 };
-use crate::controllers::leader::Write;
 
 /// How often a build starts over after a transient failure. Finished steps come from the cache.
 const RETRIES_MAX: u32 = 4;

@@ -12,6 +12,8 @@ use boss_proto::{
     v1::{self, BuildCacheEntrySpec, build_call, snapshot_call::Body},
 };
 use boss_raft::state::{Digest, Record};
+use boss_server_controller::Write;
+use boss_server_objects::builds::entry_spec;
 use futures_util::FutureExt;
 
 use super::{
@@ -21,7 +23,6 @@ use super::{
     plan::to_json,
     step::{Action, Step},
 };
-use crate::{builds::entry_spec, controllers::leader::Write};
 
 /// The number of checksums that the leader remembers.
 const CHECKSUMS_MAX: usize = 10_000;

@@ -16,13 +16,11 @@ use boss_proto::{
     v1::{self, snapshot_call::Body},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::Write;
+use boss_server_objects::builds::{entry_spec, is_pending};
 use futures_util::{FutureExt, future::join_all};
 
 use super::{cache::last_used_ms, engine::Engine, eviction, is_unfinished, secrets};
-use crate::{
-    builds::{entry_spec, is_pending},
-    controllers::leader::Write,
-};
 
 /// The shortest and the longest time between two collections.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);

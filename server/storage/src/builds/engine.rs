@@ -17,15 +17,13 @@ use boss_raft::{
     WatchError, WatchFilter,
     state::{Outcome, Record, View},
 };
+use boss_server_access::error::Refusal;
+use boss_server_controller::{Admission, ControllerContext, Write};
+use boss_server_objects::{builds::CONTROLLER, nodes::is_ready};
+use boss_server_sessions::snapshots::CallError;
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::failure::Failure;
-use crate::{
-    admission::Refusal,
-    builds::CONTROLLER,
-    controllers::{ControllerContext, admission::Admission, leader::Write},
-    sessions::snapshots::{CallError, is_ready},
-};
 
 /// The state that builds share.
 pub(super) struct Engine {

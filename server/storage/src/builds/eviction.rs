@@ -4,13 +4,11 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use boss_proto::{key::Key, kind::Kind, quantity::Bytes, snapshots};
 use boss_raft::state::{View, quota::QuotaResource};
+use boss_server_controller::Write;
+use boss_server_objects::builds::{entry_spec, is_pending};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{cache::last_used_ms, engine::Engine, failure::Failure};
-use crate::{
-    builds::{entry_spec, is_pending},
-    controllers::leader::Write,
-};
 
 /// The size limit of a namespace's cache, unless it has the quota `buildcache.storage`.
 const BYTES_DEFAULT: u64 = 50 << 30;

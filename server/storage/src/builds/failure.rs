@@ -2,8 +2,6 @@
 
 use boss_raft::state::Outcome;
 
-use crate::controllers::driver;
-
 /// Messages can quote a Dockerfile or a registry, and must fit into a status.
 const MESSAGE_CHARS_MAX: usize = 2_000;
 
@@ -59,8 +57,8 @@ pub(super) fn is_over_quota(outcome: Option<&Outcome>) -> bool {
     matches!(outcome, Some(Outcome::Rejected(boss_raft::state::Rejection::QuotaExceeded { .. })))
 }
 
-impl From<driver::Error> for Failure {
-    fn from(error: driver::Error) -> Self {
+impl From<boss_server_controller::Error> for Failure {
+    fn from(error: boss_server_controller::Error) -> Self {
         Self::interrupted(error)
     }
 }

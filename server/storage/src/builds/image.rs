@@ -13,6 +13,9 @@ use boss_proto::{
     v1::{self, PodSnapshot, build_call::Body, step_call::Action},
 };
 use boss_raft::state::{Digest, Record, View, quota::QuotaResource};
+use boss_server_access::error::Refusal;
+use boss_server_controller::{Admission, Write};
+use boss_server_objects::builds::is_built;
 
 use super::{
     builder::Builder,
@@ -22,13 +25,7 @@ use super::{
     failure::Failure,
     plan::{Plan, to_json},
 };
-use crate::{
-    admission::Refusal,
-    builds::is_built,
-    controllers::{
-        admission::Admission, leader::Write, workloads::snapshots::layers::record_capture,
-    },
-};
+use crate::snapshots::layers::record_capture;
 
 /// An image is deleted once it is this old and has neither a tag nor a pod.
 const TTL_SECONDS: u32 = 600;

@@ -12,11 +12,13 @@ use boss_proto::{
     snapshots,
     v1::{self, build_call::Body},
 };
+use boss_server_admission::image_keys;
+use boss_server_objects::builds;
+use boss_server_sessions::{builds::choose_node, images};
 use bytes::Bytes;
 use futures_util::FutureExt;
 
 use super::{builder::Builder, cache::Snapshot, engine::is_node_ready, failure::Failure, stages};
-use crate::{admission::image_keys, builds, sessions::builds::choose_node};
 
 /// The node label with the CPU architecture.
 pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
@@ -192,7 +194,7 @@ impl Builder {
     /// Returns the credentials that a step's pod would have for pulling.
     fn docker_configs(&self) -> Vec<Bytes> {
         let sealer = &self.engine.context.sealer;
-        builds::docker_configs(&self.engine.view(), sealer, &self.key.namespace, &self.pod)
+        images::docker_configs(&self.engine.view(), sealer, &self.key.namespace, &self.pod)
     }
 
     async fn checksums(&self, plan: &Plan) -> Result<HashMap<String, String>, Failure> {

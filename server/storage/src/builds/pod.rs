@@ -15,6 +15,7 @@ use boss_proto::{
     v1,
 };
 use boss_raft::state::{Outcome, Record, Rejection, View};
+use boss_server_objects::{builds::step_pod_key, derived_pod::prefer_node};
 use futures_util::FutureExt;
 use prost::Message;
 
@@ -24,7 +25,6 @@ use super::{
     plan::{ARCHITECTURE_LABEL, to_json},
     step::Step,
 };
-use crate::{builds::step_pod_key, derived_pod::prefer_node};
 
 const SIGTERM_EXIT_CODE: i32 = 128 + 15;
 const SIGKILL_EXIT_CODE: i32 = 137;
@@ -109,7 +109,7 @@ impl Step<'_> {
             })?;
             let leader = &engine.context.leader;
             let mut operations = vec![leader.operation(write)];
-            let placement = engine.context.place_on_create.place(&engine.view(), &operations[0]);
+            let placement = engine.context.placer.place(&engine.view(), &operations[0]);
             operations.extend(placement.as_ref().map(|placement| placement.binding()));
             let outcomes = leader.commit(std::iter::once(operations)).await?;
             if let Some(placement) = placement {

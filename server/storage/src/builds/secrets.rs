@@ -10,12 +10,10 @@ use boss_proto::{
     v1,
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::Write;
+use boss_server_objects::builds::{CREDENTIALS_SUFFIX, SECRETS_SUFFIX};
 
 use super::{created_ms, engine::Engine, is_unfinished};
-use crate::{
-    builds::{CREDENTIALS_SUFFIX, SECRETS_SUFFIX},
-    controllers::leader::Write,
-};
 
 /// The Secret that holds a build's secrets, and the keys that its steps may mount.
 #[derive(Default)]

@@ -3,6 +3,7 @@
 
 use boss_dockerfile::{ImageConfig, Source, Stage};
 use boss_proto::{kind::Kind, snapshots, v1};
+use boss_server_controller::Write;
 
 use super::{
     builder::Builder,
@@ -10,7 +11,6 @@ use super::{
     failure::Failure,
     plan::{ARCHITECTURE_LABEL, BaseImage, Plan},
 };
-use crate::controllers::leader::Write;
 
 /// The name of uploaded layers in the build's progress.
 const UPLOAD: &str = "upload";

@@ -15,6 +15,8 @@ use boss_proto::{
     v1::{self, BuildCacheEntrySpec, build_call::Body, step_call},
 };
 use boss_raft::state::Record;
+use boss_server_controller::Write;
+use boss_server_objects::builds::{entry_spec, is_pending, step_pod_key};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
@@ -24,10 +26,6 @@ use super::{
     failure::Failure,
     is_unfinished,
     plan::{Plan, to_json},
-};
-use crate::{
-    builds::{entry_spec, is_pending, step_pod_key},
-    controllers::leader::Write,
 };
 
 /// A cache hit updates an entry's time of last use only if that is older than this.

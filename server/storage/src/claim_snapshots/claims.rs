@@ -18,25 +18,27 @@ use boss_proto::{
     storage_snapshots::{self, Location, Phase},
     v1::{ClaimMove, Node, PersistentVolumeClaim, PodSpec, StorageSnapshot},
 };
-use boss_raft::ApplyVersion;
-use boss_raft::state::{
-    Record, View,
-    feasible::{
-        self,
-        claims::{Claim, ClaimAvailability, requested_bytes},
+use boss_raft::{
+    ApplyVersion,
+    state::{
+        Record, View,
+        feasible::{
+            self,
+            claims::{Claim, ClaimAvailability, requested_bytes},
+        },
     },
+};
+use boss_server_controller::{
+    Write,
+    conditions::{self, DesiredCondition},
+    events::EventType,
+};
+use boss_server_objects::{
+    nodes::is_ready,
+    snapshots::lookup::{self, Snapshot},
 };
 
 use super::{Plan, new_snapshot, schedule::policy_of};
-use crate::{
-    controllers::{
-        conditions::{self, DesiredCondition},
-        events::EventType,
-        leader::Write,
-        workloads::snapshots::lookup::{self, Snapshot},
-    },
-    sessions::snapshots::is_ready,
-};
 
 /// The label of a snapshot that exists for a clone or a move. Its value is the uid of the claim that
 /// needs it.
@@ -82,10 +84,7 @@ pub(super) fn plan(view: &View, now_ms: u64, plan: &mut Plan) {
 }
 
 /// Explains how to get the files of a lost claim from its snapshot.
-pub(in crate::controllers::workloads) fn restore_advice(
-    claim: &Key,
-    snapshot: &StorageSnapshot,
-) -> String {
+pub(crate) fn restore_advice(claim: &Key, snapshot: &StorageSnapshot) -> String {
     let Key { namespace, name, .. } = claim;
     let snapshot = snapshot.metadata.as_ref().map_or("", |metadata| &metadata.name);
     format!(

@@ -16,17 +16,14 @@ use boss_proto::{
     v1::{SnapshotPolicy, StorageClass, StorageSnapshot},
 };
 use boss_raft::state::{Record, View};
-
-use super::{Plan, new_snapshot};
-use crate::{
-    controllers::{
-        events::EventType,
-        leader::Write,
-        workloads::snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
-    },
+use boss_server_controller::{Write, events::EventType};
+use boss_server_objects::{
     schedule::Schedule,
+    snapshots::lookup::{self, SANDBOX_ID, Snapshot, created_ms},
     uses::Uses,
 };
+
+use super::{Plan, new_snapshot};
 
 /// The part of a source's name that fits into the name of its snapshot.
 const NAME_PREFIX_LEN_MAX: usize = 200;

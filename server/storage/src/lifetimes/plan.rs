@@ -11,9 +11,10 @@ use boss_proto::{
     snapshots,
     v1::{Expiry, Pod, PodSpec},
 };
-
-use super::rollback::ROLLBACK;
-use crate::derived_pod::{self, BOX_ID, Derivation, RESET_ID};
+use boss_server_objects::{
+    derived_pod::{self, BOX_ID, Derivation, RESET_ID},
+    snapshots::rollback::ROLLBACK,
+};
 
 /// How long before its expiry a pod gets a warning, or half of its lifetime if that is less.
 const WARNING_MS: u64 = 60_000;

@@ -14,19 +14,14 @@ use boss_proto::{
     v1::{ClaimOrigin, Node, ObjectReference, PersistentVolumeClaim},
 };
 use boss_raft::state::{Record, View};
-
-use super::{Inventories, Plan, Round, get_node, is_waiting, warning_about};
-use crate::{
-    controllers::{
-        events::NewEvent,
-        leader::Write,
-        workloads::{
-            claim_snapshots::{policy_of, restore_advice},
-            snapshots::lookup,
-        },
-    },
-    sessions::snapshots::is_ready,
+use boss_server_controller::{Write, events::NewEvent};
+use boss_server_objects::{
+    nodes::{find_node, is_ready},
+    snapshots::lookup,
 };
+
+use super::{Inventories, Plan, Round, is_waiting, warning_about};
+use crate::claim_snapshots::{policy_of, restore_advice};
 
 /// A volume with the name of its node.
 type Located<'a> = (&'a str, &'a VolumeRecord);
@@ -151,7 +146,7 @@ fn bind_to(view: &View, record: &Record, (node, volume): Located<'_>, plan: &mut
     });
     status.provisioning = false;
     "Bound".clone_into(&mut status.phase);
-    get_node(view, node).map_or("", state_id).clone_into(&mut status.state_id);
+    find_node(view, node).map_or("", state_id).clone_into(&mut status.state_id);
     let mut writes = vec![Write::status(record, claim)];
     // A workload replaces them on the claim's node.
     let stranded = view.pods_using(record).filter(|pod| {
@@ -183,7 +178,7 @@ pub(super) fn on_replaced_disks(view: &View) -> Vec<Arc<Record>> {
     let is_affected = |record: &Record| {
         let claim = record.claim().filter(|claim| pending_restore(claim).is_none())?;
         let status = claim.status.as_ref().filter(|status| !status.state_id.is_empty())?;
-        let node = get_node(view, &status.node_name).filter(|node| is_ready(node))?;
+        let node = find_node(view, &status.node_name).filter(|node| is_ready(node))?;
         Some(state_id(node) != status.state_id && !record.is_terminating() && !is_waiting(record))
     };
     let claims = view.list(Kind::PersistentVolumeClaim, None);
@@ -201,7 +196,7 @@ pub(super) fn plan_for_new_disk(
     let mut claim = record.claim().cloned().unwrap_or_default();
     let status = claim.status.get_or_insert_default();
     let node_name = status.node_name.clone();
-    let (Some(node), Some(items)) = (get_node(view, &node_name), inventories.0.get(&node_name))
+    let (Some(node), Some(items)) = (find_node(view, &node_name), inventories.0.get(&node_name))
     else {
         return;
     };

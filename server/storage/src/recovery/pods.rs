@@ -16,20 +16,17 @@ use boss_proto::{
     v1::{ObjectMeta, Pod, PodStatus, StorageSnapshot, StorageSnapshotSpec, StorageSnapshotStatus},
 };
 use boss_raft::state::{Record, View, feasible};
-
-use super::{Plan, Round, get_node};
-use crate::{
-    bucket::data_key_secret,
-    controllers::{
-        leader::Write,
-        workloads::{
-            lifetimes::{reset_successor, transfer_dependents},
-            moves::FOR_POD,
-            snapshots::lookup::created_ms,
-        },
-    },
+use boss_server_controller::{Write, successors::transfer_dependents};
+use boss_server_objects::{
     derived_pod::{self, Derivation},
+    moves::FOR_POD,
+    nodes::find_node,
+    snapshots::lookup::created_ms,
 };
+use boss_server_registry::bucket::data_key_secret;
+
+use super::{Plan, Round};
+use crate::lifetimes::reset_successor;
 
 pub(super) fn plan(round: &Round<'_>, record: &Record, plan: &mut Plan) {
     let Some(pod) = record.pod() else { return };
@@ -141,7 +138,7 @@ fn misfit(view: &View, record: &Record, pod: &Pod, node: &str) -> Option<String>
         used.release(record.pod()?, &record.pod_summary()?.provider);
     }
     let rejected =
-        feasible::providers_for(pod.spec.as_ref()?, get_node(view, node)?, &used).err()?;
+        feasible::providers_for(pod.spec.as_ref()?, find_node(view, node)?, &used).err()?;
     Some(feasible::explain(&rejected))
 }
 

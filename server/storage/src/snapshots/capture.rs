@@ -13,20 +13,20 @@ use boss_raft::{
     ApplyVersion,
     state::{Record, quota::QuotaResource},
 };
+use boss_server_controller::events::{EventType, NewEvent, reference};
+use boss_server_objects::{
+    builds,
+    snapshots::{
+        Placement,
+        lookup::{Snapshot, created_ms},
+    },
+};
+use boss_server_sessions::storage_snapshots::StorageError;
 
 use super::{
     Round, Snapshots, chunks, event_source,
     jobs::{Captured, Job, Purpose},
     layers,
-    lookup::{Snapshot, created_ms},
-    stored::Placement,
-};
-use crate::{
-    controllers::{
-        events::{EventType, NewEvent},
-        maintenance::node_health::reference,
-    },
-    sessions::storage_snapshots::StorageError,
 };
 
 /// A capture fails if it is blocked for this long: a much later one would not hold the files that
@@ -47,7 +47,7 @@ impl Snapshots {
         next: &mut Object,
     ) {
         // The build controller stores its images itself.
-        if PodSnapshot::from_object(&record.object).is_some_and(crate::builds::is_built) {
+        if PodSnapshot::from_object(&record.object).is_some_and(builds::is_built) {
             return;
         }
         let namespace = &record.key.namespace;
@@ -89,7 +89,8 @@ impl Snapshots {
                 _ => {
                     // Otherwise no status is written, which would only delay that of the result.
                     if let Some(outage) = progress.outage.error() {
-                        placement.set_error(Phase::Pending, outage.into());
+                        let error = StorageError::from(outage);
+                        placement.set_phase(Phase::Pending, &error.reason, error.message);
                         placement.write_to(next);
                     }
                     return self.start_capture(round, record, node, *quota_left);
@@ -103,7 +104,8 @@ impl Snapshots {
         let blocked_ms =
             round.now_ms.saturating_sub(*progress.blocked_since_ms.get_or_insert(since_ms));
         let may_recover = error.is_transient && blocked_ms < BLOCKED_MAX_MS;
-        placement.set_error(if may_recover { Phase::Pending } else { Phase::Failed }, error);
+        let phase = if may_recover { Phase::Pending } else { Phase::Failed };
+        placement.set_phase(phase, &error.reason, error.message);
         placement.write_to(next);
     }
 

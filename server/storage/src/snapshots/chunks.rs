@@ -18,6 +18,13 @@ use boss_proto::{
     },
 };
 use boss_raft::state::Record;
+use boss_server_controller::Leader;
+use boss_server_objects::snapshots::lookup::Snapshot;
+use boss_server_registry::bucket::data_keys;
+use boss_server_sessions::{
+    Sessions,
+    storage_snapshots::{StorageError, storage_key},
+};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::io::AsyncWriteExt;
 
@@ -25,14 +32,6 @@ use super::{
     Round,
     capture::charge,
     jobs::{Captured, JobResult, Outcome},
-    lookup::Snapshot,
-};
-use crate::{
-    controllers::{data_keys, leader::Leader},
-    sessions::{
-        Sessions,
-        storage_snapshots::{StorageError, storage_key},
-    },
 };
 
 /// The number of blobs of one snapshot that are written to the bucket at once.

@@ -6,8 +6,7 @@ use std::{
 };
 
 use boss_proto::{kind::Kind, snapshots::Phase};
-
-use super::stored::Placement;
+use boss_server_objects::snapshots::Placement;
 
 /// A registered node.
 #[derive(Debug, Clone, Default)]

@@ -8,6 +8,7 @@ use boss_proto::{
     kind::Kind,
     v1::{CapturedStorage, ImageContent},
 };
+use boss_server_sessions::{bucket_images::SOURCE as BUCKET, storage_snapshots::StorageError};
 use futures_util::{
     FutureExt, StreamExt,
     future::{AbortHandle, Abortable, BoxFuture, abortable},
@@ -15,7 +16,6 @@ use futures_util::{
 };
 
 use super::copies::NodeReports;
-use crate::{bucket::images::SOURCE as BUCKET, sessions::storage_snapshots::StorageError};
 
 const RETRY_INITIAL_MS: u64 = 250;
 const RETRY_MAX_MS: u64 = 60_000;

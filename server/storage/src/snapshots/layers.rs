@@ -14,6 +14,13 @@ use boss_proto::{
     v1::{self, PodSnapshot, PodSnapshotStatus, snapshot_call::Body},
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::Leader;
+use boss_server_registry::bucket::data_keys;
+use boss_server_sessions::{
+    Sessions,
+    bucket_images::{self as images, Upload},
+    storage_snapshots::StorageError,
+};
 use futures_util::TryStreamExt;
 use prost::Message;
 
@@ -21,11 +28,6 @@ use super::{
     Round,
     capture::charge,
     jobs::{Captured, JobResult, Outcome},
-};
-use crate::{
-    bucket::images::{self, Upload},
-    controllers::{data_keys, leader::Leader},
-    sessions::{Sessions, storage_snapshots::StorageError},
 };
 
 /// The caller whose connection budget the calls to nodes use.

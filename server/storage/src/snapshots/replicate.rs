@@ -16,18 +16,18 @@ use boss_proto::{
     v1::{self, PodSnapshot, SnapshotUids, snapshot_call, storage_call},
 };
 use boss_raft::{ApplyVersion, state::Record};
+use boss_server_objects::snapshots::{Placement, lookup::Snapshot};
+use boss_server_sessions::{
+    Sessions,
+    bucket_images::{SOURCE as BUCKET, Upload},
+    storage_snapshots::StorageError,
+};
 
 use super::{
     Round, Snapshots,
     copies::{self, Policy},
     jobs::{Finding, Job, JobResult, Outcome, Purpose},
     layers,
-    lookup::Snapshot,
-    stored::Placement,
-};
-use crate::{
-    bucket::images::{SOURCE as BUCKET, Upload},
-    sessions::{Sessions, storage_snapshots::StorageError},
 };
 
 /// The interval between checks that nodes still have their copies.
@@ -113,7 +113,7 @@ impl Snapshots {
         next.verified_at = progress.verified_ms.map(timestamp).or(stored.verified_at);
         if let Some(snapshot) = Snapshot::new(record) {
             if let Some(damage) = progress.damage.clone() {
-                next.set_error(Phase::Lost, damage);
+                next.set_phase(Phase::Lost, &damage.reason, damage.message);
             } else if snapshot.is_stored() && !snapshot.is_in_bucket() {
                 let replicas =
                     if bugs::on(Bug::VolumeSnapshotNotCopied) { 1 } else { REPLICAS_DEFAULT };
@@ -196,8 +196,10 @@ impl Snapshots {
 
     fn upload(&mut self, round: &Round<'_>, record: &Record, next: &mut Placement) {
         let progress = self.progress(record);
-        if let Some(error) = progress.outage.error().map(Into::into).or(progress.error.clone()) {
-            next.set_error(next.phase(), error);
+        if let Some(error) =
+            progress.outage.error().map(StorageError::from).or(progress.error.clone())
+        {
+            next.set_phase(next.phase(), &error.reason, error.message);
         }
         let outage = progress.outage.clone();
         let nodes: Vec<_> =

@@ -9,16 +9,18 @@ use std::{
 
 use boss_proto::{kind::Kind, lifetime::unix_ms, snapshots::Phase, storage_snapshots::VERIFY};
 use boss_raft::{ApplyVersion, state::Record};
+use boss_server_objects::snapshots::{
+    Placement,
+    lookup::{Snapshot, created_ms},
+};
+use boss_server_sessions::{Sessions, storage_snapshots::StorageError};
 
 use super::{
     Round, Snapshots, chunks,
     jobs::{Finding, Job, JobResult, Outcome, Purpose},
     layers,
-    lookup::{Snapshot, created_ms},
     replicate::{NodeCall, is_stored},
-    stored::Placement,
 };
-use crate::sessions::{Sessions, storage_snapshots::StorageError};
 
 /// The time after which a snapshot on nodes is verified again. That for the bucket is a setting,
 /// because downloads may be billed.

@@ -12,6 +12,7 @@ use boss_server::{
     app::{App, Environment},
     config::{Config, Listen},
 };
+use boss_server_access::audit;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
@@ -87,9 +88,7 @@ impl Cluster {
             profile: ElectionProfile::Standard,
             reads: boss_raft::ReadMode::default(),
             apply_version_max: boss_raft::ApplyVersion::NEWEST,
-            audit: boss_server::audit::Settings::in_dir(
-                self.dir.path().join(format!("audit-{id}")),
-            ),
+            audit: audit::Settings::in_dir(self.dir.path().join(format!("audit-{id}"))),
             log: boss_server::config::LogLimits::default(),
             store: boss_raft::config::Store::default(),
             disk_reserve_bytes: boss_raft::config::DISK_RESERVE_BYTES,

@@ -7,6 +7,7 @@ use boss_proto::{
     autoscaling,
     ids::NodeName,
     kind::Kind,
+    lifetime::unix_ms as millis,
     object::Resource,
     selector::{self, Selector},
     v1::{
@@ -16,16 +17,16 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{Record, View};
+use boss_server_controller::{
+    conditions::{self, DesiredCondition},
+    events::EventType,
+};
+use boss_server_objects::pods::is_active;
 
 use super::{
-    super::pods::{is_active, millis},
     behavior::{History, Normalized, Proposal},
     replicas::{Metric, MetricError, ObservedState, Tolerance},
     usage::Samples,
-};
-use crate::controllers::{
-    conditions::{self, DesiredCondition},
-    events::EventType,
 };
 
 const ABLE_TO_SCALE: &str = "AbleToScale";

@@ -3,15 +3,17 @@
 use boss_proto::{
     autoscaling,
     intent::PodPhase,
+    lifetime::unix_ms as millis,
     quantity::{Bytes, MilliCpu},
     v1::{MetricTarget, MetricValueStatus, Pod, Resources},
 };
-use boss_raft::state::{Record, feasible::ResourceAmounts};
-
-use super::{
-    super::pods::{is_ready, millis, ready_since_ms},
-    usage::Samples,
+use boss_raft::state::{
+    Record,
+    feasible::ResourceAmounts,
+    summary::{is_ready, ready_since_ms},
 };
+
+use super::usage::Samples;
 
 /// The period after a pod's start in which its CPU usage counts only if it was ready throughout the
 /// sample.

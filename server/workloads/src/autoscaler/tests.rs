@@ -8,16 +8,17 @@ use boss_proto::{
         HorizontalPodAutoscalerStatus, PodUsage, Usage,
     },
 };
+use boss_server_controller::Write;
+use boss_server_test_cluster::node;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 use serde_json::json;
 
 use super::{
-    super::testing::{TestCluster, node},
+    super::testing::TestCluster,
     behavior::{History, Proposal},
     evaluation::{Evaluation, Input},
     usage::Samples,
 };
-use crate::controllers::leader::Write;
 
 const CPU_50: &str =
     "{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}";

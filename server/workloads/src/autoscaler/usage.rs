@@ -9,10 +9,9 @@ use std::{
 use boss_base::clock::Clock;
 use boss_proto::{ids::NodeName, v1::PodUsage};
 use boss_raft::state::Record;
+use boss_server_sessions::Sessions;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::Semaphore;
-
-use crate::sessions::Sessions;
 
 /// The minimum interval between requests to one node, however many autoscalers have pods there.
 const REQUEST_INTERVAL_MS: u64 = 10_000;

@@ -4,15 +4,13 @@ use boss_proto::{
     kind::Kind,
     v1::{DaemonSet, Node, NodeStatus, Pod, Taint},
 };
+use boss_server_controller::Write;
+use boss_server_test_cluster::node;
 
 use super::{
-    super::{
-        reconciler::affected_workloads,
-        testing::{TestCluster, node},
-    },
+    super::{reconciler::affected_workloads, testing::TestCluster},
     DaemonSets,
 };
-use crate::controllers::leader::Write;
 
 const SET: &str = "kind: DaemonSet
 metadata: {name: logs}

@@ -1,16 +1,16 @@
 //! Computes a Deployment's status: its pod counts, its availability and its progress. Pure.
 
-use boss_proto::v1::{Deployment, DeploymentSpec, DeploymentStatus};
+use boss_proto::{
+    lifetime::unix_ms as millis,
+    v1::{Deployment, DeploymentSpec, DeploymentStatus},
+};
 use boss_raft::ApplyVersion;
+use boss_server_controller::conditions::{self, DesiredCondition, timestamp};
 
 use super::{OwnedSet, rollout::Rollout};
-use crate::controllers::{
-    conditions::{self, DesiredCondition, timestamp},
-    workloads::{
-        plan::{Plan, PlanInput},
-        pods::millis,
-        replica_set::REPLICA_FAILURE,
-    },
+use crate::{
+    plan::{Plan, PlanInput},
+    replica_set::REPLICA_FAILURE,
 };
 
 const AVAILABLE: &str = "Available";

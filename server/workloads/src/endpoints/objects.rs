@@ -13,7 +13,7 @@ use boss_proto::{
 use boss_raft::state::{Digest, Record};
 use prost::Message;
 
-use crate::controllers::workloads::pods::controlled_by;
+use crate::pods::controlled_by;
 
 /// Endpoints by whether they are IPv6, and by their target port for each port of the Service.
 pub(super) type Groups = BTreeMap<(bool, Vec<u32>), Vec<SliceEndpoint>>;

@@ -2,7 +2,7 @@
 
 use boss_proto::v1::{EndpointSlice, Endpoints, Pod, Service};
 
-use crate::controllers::workloads::testing::TestCluster;
+use crate::testing::TestCluster;
 
 fn service_with_pods(count: usize) -> TestCluster {
     let mut world = TestCluster::with(

@@ -4,9 +4,10 @@ use boss_proto::{
     object::Resource,
     v1::{Condition, NodeSpec, NodeStatus, Object, ObjectMeta, OwnerReference, Pod, PodStatus},
 };
+use boss_server_controller::conditions::timestamp;
+use boss_server_fixtures::registry_of;
 
 use super::*;
-use crate::controllers::{conditions::timestamp, testing::registry_of};
 
 fn node(ready: &str, taints: Vec<Taint>) -> Object {
     let condition = Condition {

@@ -7,12 +7,10 @@ use boss_proto::{
     raft::v1::{Bind, Create, Update, UpdateStatus, operation::Action},
     v1::{ObjectMeta, OwnerReference, PodStatus},
 };
+use boss_server_controller::conditions::timestamp;
+use boss_server_fixtures::{registry_of, view_after};
 
 use super::*;
-use crate::controllers::{
-    conditions::timestamp,
-    testing::{registry_of, view_after},
-};
 
 /// Parses a pod such as `web failed 10`: its owner, its outcome, and the second at which it was
 /// bound. A running pod started one second later.

@@ -1,6 +1,6 @@
 //! Keeps the warm pods of a fast-sandbox SandboxPool, and reports its status.
 
-use boss_gateway::compat::fastpath::resources::Pool;
+use boss_compat::fastpath::resources::Pool;
 use boss_proto::{key::Key, kind::Kind, object::Resource, v1::SandboxPool};
 use boss_raft::state::{Event, View};
 use serde_json::json;
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{
     GENERATION, count_busy, dependent, is_up_to_date, owner_reference, ready_condition, set_status,
 };
-use crate::controllers::workloads::{
+use crate::{
     plan::{Plan, PlanInput},
     reconciler::Workload,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use boss_gateway::compat::fastpath::resources::{Pool, Sandbox, status_of};
+use boss_compat::fastpath::resources::{Pool, Sandbox, status_of};
 use boss_proto::{
     key::Key,
     kind::Kind,
@@ -16,7 +16,7 @@ use super::{
     count_busy, dependent, is_up_to_date, owner_reference, ready_condition, set_status,
     stored_status,
 };
-use crate::controllers::workloads::{
+use crate::{
     plan::{Action, Plan, PlanInput},
     reconciler::Workload,
 };

@@ -2,9 +2,10 @@
 
 use boss_proto::key::Key;
 use boss_raft::state::Record;
+use boss_server_controller::Timers;
 
 use super::belongs_to_job;
-use crate::controllers::workloads::{job, pods, timers::Timers};
+use crate::{job, pods};
 
 /// The terminated pods that may be deleted, ordered by termination time.
 #[derive(Default)]

@@ -3,16 +3,15 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use boss_gateway::proxy::{BadCertificate, Certificate};
 use boss_proto::{
     key::Key,
     kind::Kind,
     v1::{IngressSpec, IngressTls},
 };
+use boss_proxy::{BadCertificate, Certificate};
 use boss_raft::state::View;
-
-use super::certificates::Certificates;
-use crate::sealing::Sealer;
+use boss_server_access::sealing::Sealer;
+use boss_server_registry::tls_secrets::Certificates;
 
 /// The delay before retrying a Secret that cannot be decrypted.
 const DECRYPT_RETRY_SECONDS: i64 = 5;

@@ -11,15 +11,16 @@ use boss_proto::{
     v1::{Job, JobStatus, ObjectMeta},
 };
 use boss_raft::state::{Record, annotations::ABSENCE_PROVEN, summary};
+use boss_server_objects::jobs::{COMPLETE, FAILED, finished_condition};
 
 use super::{
-    Action, COMPLETE, FAILED, JobSync, Plan,
+    Action, JobSync, Plan,
     failure_policy::{self, Verdict},
-    finalizer, finished_condition, index_of, indexes, is_indexed, millis, saturating_u32,
+    finalizer, index_of, indexes, is_indexed, millis, saturating_u32,
 };
 
 /// The annotation on a pod that its Job has counted, or will never count.
-pub(in super::super) const COUNTED: &str = summary::COUNTED_BY_JOB;
+pub(crate) const COUNTED: &str = summary::COUNTED_BY_JOB;
 /// The maximum number of pods in one transaction.
 const PODS_PER_WRITE: usize = 100;
 /// How long to wait for a deleted pod's final status after its grace period.
@@ -163,7 +164,7 @@ pub(super) fn is_counted(pod: &Record) -> bool {
 }
 
 /// Returns whether the pod has terminated and has not been counted yet.
-pub(in super::super) fn is_uncounted(pod: &Record) -> bool {
+pub(crate) fn is_uncounted(pod: &Record) -> bool {
     is_terminated(pod) && !is_counted(pod)
 }
 

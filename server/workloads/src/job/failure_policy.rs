@@ -1,8 +1,7 @@
 //! Evaluates a Job's `podFailurePolicy` for a failed pod. Pure.
 
 use boss_proto::v1::{Pod, PodFailureExitCodes, PodFailurePolicy, PodFailurePolicyRule, PodStatus};
-
-use crate::controllers::conditions;
+use boss_server_controller::conditions;
 
 /// The effect of a pod failure on the Job.
 #[derive(Debug, Clone, PartialEq, Eq)]

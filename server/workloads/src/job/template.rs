@@ -13,7 +13,7 @@ const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 /// The legacy form of the job name label, which existing scripts use.
 const JOB_NAME_LEGACY: &str = "job-name";
 /// The label by which a job selects its pods.
-pub(in super::super) const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
+pub(crate) const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 impl JobSync<'_> {

@@ -1,8 +1,11 @@
 //! Tests of Jobs, in a simulated registry that applies each plan.
 
 use boss_proto::v1::{Job, Pod};
+use boss_server_controller::Write;
+use boss_server_objects::jobs;
+use boss_server_test_cluster::node;
 
-use super::super::testing::{TestCluster, node};
+use super::super::testing::TestCluster;
 
 fn job(fields: &str) -> String {
     format!(
@@ -14,7 +17,7 @@ fn job(fields: &str) -> String {
 
 fn outcome(world: &TestCluster) -> Option<(String, String)> {
     let status = world.get::<Job>("sum").status;
-    super::finished_condition(status.as_ref()).map(|end| (end.r#type.clone(), end.reason.clone()))
+    jobs::finished_condition(status.as_ref()).map(|end| (end.r#type.clone(), end.reason.clone()))
 }
 
 /// Terminates the pending pods, each with the phase that `phase_of` returns for its index. Returns
@@ -51,7 +54,7 @@ fn a_counted_pod_still_counts_after_it_is_deleted() {
     world.settle();
     finish_pods(&mut world, |_| "Succeeded");
     let done = world.pods(|phase| phase == "Succeeded").remove(0);
-    world.commit(crate::controllers::leader::Write::delete(&done)).unwrap();
+    world.commit(Write::delete(&done)).unwrap();
     world.settle();
     finish_pods(&mut world, |_| "Succeeded");
     assert_eq!(outcome(&world).unwrap().0, "Complete");
@@ -272,7 +275,7 @@ fn a_deleted_pod_without_a_final_status_is_counted_after_its_grace_period() {
         preconditions: Some(Preconditions { uid, resource_version: None }),
         ..Default::default()
     };
-    world.commit(crate::controllers::leader::Write::admitted(operation)).unwrap();
+    world.commit(Write::admitted(operation)).unwrap();
     world.settle();
     assert_eq!((pod_names(&world), failed_count(&world)), (vec![name.clone()], 0));
     world.advance(60);
@@ -297,7 +300,8 @@ fn a_pod_does_not_wait_for_a_deleted_job() {
     let mut world = TestCluster::with(&job(""));
     world.settle();
     world.delete::<Job>("sum");
-    world.delete::<Pod>(&pod_names(&world)[0]);
+    let name = &pod_names(&world)[0];
+    world.delete::<Pod>(name);
     world.settle();
     assert_eq!(pod_names(&world), [""; 0]);
 }

@@ -4,9 +4,10 @@ use boss_proto::{
     object::Resource,
     v1::{Condition, Node, NodeStatus, ObjectMeta, PodSpec, PodStatus},
 };
+use boss_server_controller::conditions::timestamp;
+use boss_server_fixtures::registry_with;
 
 use super::*;
-use crate::controllers::testing::registry_with;
 
 fn node(ready: &str) -> Node {
     let condition =
@@ -27,7 +28,7 @@ fn pod(phase: &str, deleting: bool) -> Record {
         metadata: Some(ObjectMeta {
             name: "p".into(),
             namespace: "default".into(),
-            deletion_timestamp: deleting.then(|| conditions::timestamp(1)),
+            deletion_timestamp: deleting.then(|| timestamp(1)),
             ..Default::default()
         }),
         spec: Some(PodSpec { node_name: "n1".into(), ..Default::default() }),

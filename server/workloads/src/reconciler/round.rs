@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use boss_proto::kind::Kind;
 use boss_raft::state::{Record, View};
+use boss_server_admission::webhooks::{Operation, any_rule_matches};
+use boss_server_objects::scan::scan;
 
 use super::{
     super::{
@@ -13,10 +15,6 @@ use super::{
         plan::{Action, Plan, PlanInput},
     },
     Reconciler, THROTTLE_MAX, Workload,
-};
-use crate::{
-    admission::webhooks::{Operation, any_rule_matches},
-    scan::scan,
 };
 
 /// The maximum number of workloads in one round. Their writes share log entries.

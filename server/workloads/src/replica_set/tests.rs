@@ -1,6 +1,7 @@
 //! Tests of the ReplicaSet controller against an in-memory registry that applies its plans.
 
 use boss_proto::v1::{Pod, ReplicaSet};
+use boss_server_controller::{Write, conditions};
 
 use super::super::testing::TestCluster;
 
@@ -94,8 +95,8 @@ fn a_pod_counts_as_available_once_it_was_ready_for_long_enough() {
     let status_of_pod = running.status.get_or_insert_default();
     status_of_pod.phase = "Running".into();
     let now = boss_base::clock::Clock::unix_millis(&*world.clock);
-    status_of_pod.start_time = Some(crate::controllers::conditions::timestamp(now));
-    world.commit(crate::controllers::leader::Write::status(&pod, running)).unwrap();
+    status_of_pod.start_time = Some(conditions::timestamp(now));
+    world.commit(Write::status(&pod, running)).unwrap();
     world.settle();
     assert_eq!(status(&world), [1, 1, 0, 0]);
     world.advance(10);

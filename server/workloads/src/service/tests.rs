@@ -2,7 +2,7 @@
 
 use boss_proto::v1::{Deployment, Node, Pod, Service};
 
-use crate::controllers::workloads::testing::TestCluster;
+use crate::testing::TestCluster;
 
 const WEB: &str = "kind: Service
 metadata: {name: web}

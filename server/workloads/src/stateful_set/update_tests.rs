@@ -2,10 +2,11 @@
 
 use boss_base::clock::Clock;
 use boss_proto::v1::{Pod, StatefulSet, StatefulSetSpec};
+use boss_raft::state::summary::is_ready;
+use boss_server_controller::conditions::{self, DesiredCondition};
 use proptest::prelude::*;
 
-use super::super::{pods::is_ready, testing::TestCluster};
-use crate::controllers::conditions::{self, DesiredCondition};
+use super::super::testing::TestCluster;
 
 const POLICIES: [&str; 2] = ["OrderedReady", "Parallel"];
 
@@ -49,7 +50,8 @@ fn set_ready(world: &mut TestCluster, name: &str, is_ready: bool) {
     let condition =
         DesiredCondition { r#type: "Ready", status: ready_status, reason: "", message: "" };
     conditions::set(&mut status.conditions, condition, 1, world.clock.unix_millis());
-    world.report_status(&world.record::<Pod>(name), pod);
+    let record = world.record::<Pod>(name);
+    world.report_status(&record, pod);
 }
 
 fn edit(world: &mut TestCluster, change: impl FnOnce(&mut StatefulSetSpec)) {

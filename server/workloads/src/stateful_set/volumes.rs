@@ -16,11 +16,12 @@ use boss_proto::{
     },
 };
 use boss_raft::state::{Event, EventKind, Record, View};
+use boss_server_objects::pods::is_active;
 
 use super::{
     super::{
         plan::{Action, Plan},
-        pods::{controlled_by, is_active, ordinal_of},
+        pods::{controlled_by, ordinal_of},
     },
     SetState,
 };

@@ -7,6 +7,7 @@ use boss_client::{
     Error as ApiError,
     build::{Build, BuildEvent},
 };
+use boss_compat::pods;
 use boss_proto::{
     builds::{Phase, StepPhase},
     lifetime, v1,
@@ -18,8 +19,7 @@ use tokio::time::timeout;
 use super::{BUILDER_PREFIX, Staging, steps::step_at, validate_id};
 use crate::compat::{
     body,
-    e2b::{Problem, Reply, RestRequest, number, query, templates::tags},
-    pods,
+    e2b::{Reply, RestRequest, number, problem::Problem, query, templates::tags},
 };
 
 /// The limit on log entries from step output. The start of each step is always logged.

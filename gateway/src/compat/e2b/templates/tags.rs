@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Body;
 use boss_client::Error as ApiError;
+use boss_compat::pods::{self, API_LABEL};
 use boss_proto::{builds, lifetime, v1};
 use http::StatusCode;
 use serde::Deserialize;
@@ -16,9 +17,9 @@ use super::{
 use crate::compat::{
     body,
     e2b::{
-        API, Problem, Reply, RestRequest, build::BUILDER_PREFIX, create, sandboxes::ENVD_VERSION,
+        API, Reply, RestRequest, build::BUILDER_PREFIX, create, problem::Problem,
+        sandboxes::ENVD_VERSION,
     },
-    pods::{self, API_LABEL},
 };
 
 /// The maximum number of tags in one request.

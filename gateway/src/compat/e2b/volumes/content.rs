@@ -7,6 +7,7 @@ use boss_client::{
     Sandbox,
     sandbox::{Command, CommandOptions, Error, Files},
 };
+use boss_compat::pods;
 use boss_proto::v1::{self, file_info::Type};
 use futures_util::FutureExt;
 use http::{Request, Response, StatusCode, request::Parts};
@@ -18,14 +19,15 @@ use super::MOUNT_PATH;
 use crate::compat::{
     Api, body,
     e2b::{
-        Problem, Reply,
+        Reply,
         files::{self, Download},
         filesystem::name_of,
-        header, query,
+        header,
+        problem::Problem,
+        query,
         retry::retry,
         tokens, transfer, unsupported, upload,
     },
-    pods,
 };
 
 /// The uid and gid of new files: those of a sandbox's default user.

@@ -4,6 +4,7 @@ use boss_client::{
     Error as ApiError, Sandbox,
     sandbox::{ClaimOptions, Error},
 };
+use boss_compat::fastpath;
 use boss_proto::v1;
 use tonic::Code;
 
@@ -73,9 +74,9 @@ async fn wait_for_existing(
     request: &CreateRequest,
     existing: v1::Pod,
 ) -> Result<v1::Pod, GrpcError> {
-    let problem = match pod::phase(&existing) {
+    let problem = match fastpath::phase(&existing) {
         "Terminating" => "is still being deleted",
-        _ if pod::annotation(&existing, REQUEST_HASH) != Some(request.digest().as_str()) => {
+        _ if fastpath::annotation(&existing, REQUEST_HASH) != Some(request.digest().as_str()) => {
             "was created by a different request"
         }
         "Pending" | "Bound" => {

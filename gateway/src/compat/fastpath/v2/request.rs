@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use boss_compat::{
+    Settings,
+    fastpath::{self, AGENT_POOL, Description},
+    pods,
+};
 use boss_proto::{
     labels,
     lifetime::{self, EXPIRY_SECONDS_MAX, ExpiryAction, RECOVERY_SECONDS_MAX, RecoveryPolicy},
@@ -11,11 +16,7 @@ use boss_proto::{
 use prost::Message;
 
 use super::messages::{CreateRequest, UpdateRequest};
-use crate::compat::{
-    Settings,
-    fastpath::{AGENT_POOL, Description, messages::Update, pod},
-    pods,
-};
+use crate::compat::fastpath::{messages::Update, pod};
 
 /// The prefix of the labels that hold a sandbox's metadata, as in fast-sandbox.
 pub(super) const METADATA_PREFIX: &str = "metadata.sandbox.fast.io/";
@@ -100,7 +101,7 @@ pub(super) fn apply_pool(pod: &mut v1::Pod, pool: &v1::SandboxPool) -> bool {
         return false;
     };
     let is_warm = main.image == program.image
-        && pod::command_line(main) == pod::command_line(program)
+        && fastpath::command_line(main) == fastpath::command_line(program)
         && main.working_dir == program.working_dir
         && program.env.iter().all(|variable| main.env.contains(variable));
     if is_warm {

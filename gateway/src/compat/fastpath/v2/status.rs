@@ -2,6 +2,7 @@
 //!
 //! An infra component is a named TCP port of a container, and is ready when that container is.
 
+use boss_compat::fastpath;
 use boss_proto::{
     containers::default_container,
     intent::PodPhase,
@@ -16,7 +17,6 @@ use super::{
     },
     request::METADATA_PREFIX,
 };
-use crate::compat::fastpath::pod;
 
 /// The state of a usable sandbox, data plane or component.
 pub(super) const READY: &str = "Ready";
@@ -24,7 +24,7 @@ pub(super) const READY: &str = "Ready";
 pub(super) const PROTOCOL: &str = "HTTP";
 
 pub(super) fn sandbox(pod: &v1::Pod) -> SandboxInfo {
-    let common = pod::info(pod);
+    let common = fastpath::info(pod);
     let state = runtime_state(pod);
     let recovery = pod.spec.as_ref().and_then(|spec| spec.recovery.clone()).unwrap_or_default();
     let expires_at = pod.spec.as_ref().and_then(|spec| spec.expiry.as_ref()?.expires_at);
@@ -68,7 +68,7 @@ pub(super) fn sandbox(pod: &v1::Pod) -> SandboxInfo {
 
 fn runtime_state(pod: &v1::Pod) -> &'static str {
     let is_suspended = boss_proto::hibernation::is_paused(pod);
-    match pod::phase(pod) {
+    match fastpath::phase(pod) {
         "Terminating" => "Draining",
         "Lost" => "Unavailable",
         "Expired" => "Stopped",
@@ -99,7 +99,7 @@ fn is_idle(pod: &v1::Pod) -> bool {
 
 /// Counts the pods that the sandbox has had. Each is bound once, and has its own credentials.
 fn generation(pod: &v1::Pod) -> i64 {
-    let recreations = pod::annotation(pod, lifetime::RECREATIONS);
+    let recreations = fastpath::annotation(pod, lifetime::RECREATIONS);
     1 + i64::from(recreations.and_then(|count| count.parse::<u32>().ok()).unwrap_or(0))
 }
 
@@ -155,7 +155,7 @@ pub(super) fn diagnostics(
     let info = sandbox(pod);
     let mut events: Vec<_> = events.into_iter().map(event).collect();
     events.sort_by_key(|event| event.timestamp_unix_nano);
-    let (assignment_state, error) = match pod::phase(pod) {
+    let (assignment_state, error) = match fastpath::phase(pod) {
         _ if info.fastlet_pod.is_empty() => ("unassigned", "the sandbox runs on no node"),
         "Lost" => ("synchronized", "the sandbox's node is unreachable"),
         _ => ("synchronized", ""),

@@ -5,9 +5,9 @@ use boss_proto::{
     limits::{BOOTSTRAP_TOKEN_LIFETIME_MAX, TOKEN_BYTES_MAX, TOKEN_LIFETIME_MAX},
     v1::{self, ObjectMeta, SigningKeySpec},
 };
+use boss_server_fixtures::registry_with;
 
 use super::*;
-use crate::controllers::testing::registry_with;
 
 /// Asserts that tokens signed with the fixture's key may have this lifetime, and no longer one.
 #[track_caller]

@@ -12,7 +12,7 @@ use boss_proto::{
 };
 
 use super::Report;
-use crate::admission::validate::basic_kinds::config_key_problem;
+use crate::validate::basic_kinds::config_key_problem;
 
 const FIELD: &str = "spec.network.credentials";
 /// The limit for the credentials of a pod, and for each list in them.

@@ -13,9 +13,9 @@ use boss_proto::{
 };
 
 use super::Report;
-use crate::admission::validate::workload::check_labels;
+use crate::validate::workload::check_labels;
 
-pub(in crate::admission::validate) fn check(spec: &PodSpec, report: &mut Report) {
+pub(in crate::validate) fn check(spec: &PodSpec, report: &mut Report) {
     for (key, value) in &spec.node_selector {
         let result = labels::check_key(key).and(labels::check_value(value));
         report.check(format!("spec.nodeSelector[{key:?}]"), result);

@@ -110,7 +110,7 @@ fn protocol(port: &ContainerPort) -> &str {
     if port.protocol.is_empty() { "TCP" } else { &port.protocol }
 }
 
-pub(in crate::admission::validate) fn name_problem(name: &str) -> Option<&'static str> {
+pub(in crate::validate) fn name_problem(name: &str) -> Option<&'static str> {
     let is_alphanumeric =
         |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     if name.len() > NAME_LEN_MAX {

@@ -11,7 +11,7 @@ use boss_proto::{
 };
 
 use super::{Report, container, downward};
-use crate::admission::validate::basic_kinds::config_key_problem;
+use crate::validate::basic_kinds::config_key_problem;
 
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     let allowed: &BTreeSet<&str> =

@@ -15,7 +15,7 @@ use boss_proto::{
 };
 
 use super::{Report, check_text, downward};
-use crate::admission::validate::basic_kinds::config_key_problem;
+use crate::validate::basic_kinds::config_key_problem;
 
 /// The largest file mode: only read, write and execute bits are allowed.
 const MODE_MAX: u32 = 0o777;

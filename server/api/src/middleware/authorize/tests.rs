@@ -14,6 +14,7 @@ use boss_proto::limits::{
     HEALTH_CALLS_PER_SOURCE_MAX, NEWCOMERS_MAX, STREAMS_PER_SUBJECT_MAX,
     UNREAD_BYTES_PER_SUBJECT_MAX, WRITES_IN_FLIGHT_MAX,
 };
+use boss_server_access::{auth::Authenticator, flow_control::FlowControl};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http_body::Frame;
@@ -22,7 +23,6 @@ use tonic::Status;
 use tower::{ServiceExt, service_fn};
 
 use super::*;
-use crate::{auth::Authenticator, flow_control::FlowControl};
 
 const CREATE: &str = "/boss.v1.Registry/Create";
 const LIST: &str = "/boss.v1.Registry/List";

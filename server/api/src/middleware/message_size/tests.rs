@@ -5,6 +5,7 @@ use boss_proto::{
     grpc::Server,
     v1::{TxnOperation, TxnRequest, TxnResponse},
 };
+use boss_server_access::error::status::read_refusal;
 use http::{HeaderName, HeaderValue, Request};
 use prost::Message;
 use tonic::Status;
@@ -45,6 +46,6 @@ async fn a_short_message_with_too_many_parts_is_refused_with_the_limit_before_it
     let refused = rewrite_size_error(respond(REQUEST_PARTS_MAX + 1).await);
     let refused = Status::from_header_map(refused.headers()).unwrap();
     assert!(refused.message().contains(&REQUEST_PARTS_MAX.to_string()), "{refused}");
-    let info = status::read_refusal(&refused).unwrap().info.unwrap();
+    let info = read_refusal(&refused).unwrap().info.unwrap();
     assert_eq!((refused.code(), info.reason.as_str()), (Code::InvalidArgument, "TOO_LARGE"));
 }

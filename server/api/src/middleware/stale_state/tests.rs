@@ -16,18 +16,15 @@ use boss_proto::{
     v1::{self, ObjectMeta, SigningKeySpec},
 };
 use boss_raft::state::View;
+use boss_server_access::{auth::Authenticator, flow_control::FlowControl};
+use boss_server_fixtures::registry_of;
 use http::{Request, Response, header::AUTHORIZATION};
 use serde_json::json;
 use tonic::{Code, body::Body};
 use tower::{Layer, ServiceExt, service_fn};
 
 use super::*;
-use crate::{
-    api::middleware::{AuthorizeLayer, ListenerKind, authorize::code_of},
-    auth::Authenticator,
-    controllers::testing::registry_of,
-    flow_control::FlowControl,
-};
+use crate::middleware::{AuthorizeLayer, ListenerKind, authorize::code_of};
 
 /// A server that has `View::default()` until it catches up.
 struct LaggingServer {

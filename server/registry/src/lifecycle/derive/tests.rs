@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use boss_proto::{ids::Revision, manifest, v1::Object};
 use boss_raft::state::Position;
+use boss_server_fixtures::registry_of;
 
 use super::*;
-use crate::controllers::testing::registry_of;
 
 fn object(text: &str) -> Object {
     manifest::from_yaml(&format!("apiVersion: boss.dev/v1\n{text}")).unwrap().remove(0)

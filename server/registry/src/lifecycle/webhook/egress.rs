@@ -11,10 +11,7 @@ use boss_proto::{
     v1::{NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
 };
 use boss_raft::state::feasible::selects;
-use http::Uri;
 use ipnet::IpNet;
-
-const URL_BYTES_MAX: usize = 2_048;
 
 static METADATA: LazyLock<Vec<IpNet>> = LazyLock::new(|| networks(&[METADATA_V4, METADATA_V6]));
 /// Includes the prefix of NAT64, behind which any IPv4 address can hide.
@@ -25,39 +22,6 @@ fn networks(lists: &[&str]) -> Vec<IpNet> {
     let parse =
         |text: &str| text.parse().ok().or_else(|| Some(text.parse::<IpAddr>().ok()?.into()));
     lists.iter().flat_map(|list| list.split(", ")).filter_map(parse).collect()
-}
-
-/// The parts of a webhook's URL.
-pub(crate) struct Target {
-    pub(super) url: Uri,
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) is_tls: bool,
-}
-
-impl Target {
-    /// Parses a URL. The error does not repeat it, because it may contain a token.
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        if text.len() > URL_BYTES_MAX {
-            return Err("is longer than 2,048 bytes");
-        }
-        let url: Uri = text.parse().map_err(|_| "is not a URL")?;
-        let is_tls = url.scheme_str() == Some("https");
-        let authority = url.authority().filter(|_| is_tls || url.scheme_str() == Some("http"));
-        let authority = authority.ok_or("does not start with https:// or http://")?;
-        if authority.as_str().contains('@') {
-            return Err("contains a user name");
-        }
-        let default =
-            (authority.as_str() == authority.host()).then_some(if is_tls { 443 } else { 80 });
-        let port =
-            url.port_u16().or(default).filter(|port| *port > 0).ok_or("has an invalid port")?;
-        let host = authority.host().trim_matches(['[', ']']).to_ascii_lowercase();
-        if host.is_empty() {
-            return Err("has no host");
-        }
-        Ok(Self { url, host, port, is_tls })
-    }
 }
 
 /// An address to which a webhook's host has resolved.
@@ -142,15 +106,6 @@ mod tests {
             let resolved = Resolved { address: address.parse().unwrap(), is_local };
             let allowed = list_allows(&[entry.parse().unwrap()], "a.test.example", resolved);
             assert_eq!(allowed, expected, "{entry} {address}");
-        }
-    }
-
-    #[test]
-    fn only_plain_http_urls_are_targets() {
-        let target = Target::parse("https://[2001:db8::1]/a?b").unwrap();
-        assert_eq!((&*target.host, target.port, target.is_tls), ("2001:db8::1", 443, true));
-        for url in ["", "/a", "a.example", "ftp://a", "http://u@a", "http://a:99999", "http://:1"] {
-            assert!(Target::parse(url).is_err(), "{url}");
         }
     }
 }

@@ -13,13 +13,7 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
 };
-use boss_gateway::{
-    compat::e2b_events,
-    proxy::{
-        Socket,
-        upstream::{Trust, connect_tls},
-    },
-};
+use boss_compat::e2b_events;
 use boss_proto::{
     ids::Uid,
     key::Key,
@@ -28,6 +22,12 @@ use boss_proto::{
     object::Resource,
     v1::{LifecycleEvent, LifecycleWebhookSpec, NetworkPolicy, ObjectMeta, Secret},
 };
+use boss_proxy::{
+    Socket,
+    upstream::{Trust, connect_tls},
+};
+use boss_server_access::audit::truncate;
+use boss_server_objects::webhook_url::Target;
 use bytes::Bytes;
 use ring::{digest, hmac};
 use serde_json::json;
@@ -35,9 +35,8 @@ use tokio::sync::{Mutex, Semaphore};
 
 use super::{
     Dispatcher,
-    egress::{self, Resolved, Target},
+    egress::{self, Resolved},
 };
-use crate::audit::truncate;
 
 /// The number of concurrent requests to one webhook.
 const REQUESTS_MAX: usize = 16;

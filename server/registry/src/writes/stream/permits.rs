@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
-
-use crate::{
+use boss_server_access::{
     auth::Identity,
     flow_control::{Limiter, Permit, Purpose, QueueFull},
 };
+use futures_util::future::BoxFuture;
 
 /// Acquires the permits for a stream's entries.
 pub(super) struct PermitSource {
@@ -47,10 +46,10 @@ impl PermitSource {
 #[cfg(test)]
 mod tests {
     use boss_base::clock::SystemClock;
+    use boss_server_access::flow_control::Limits;
     use futures_util::poll;
 
     use super::*;
-    use crate::flow_control::Limits;
 
     fn source(limiter: &Limiter, name: &str) -> PermitSource {
         PermitSource::new(limiter.clone(), Arc::new(Identity::for_tests(name)))

@@ -4,15 +4,13 @@ use boss_proto::{
     raft::v1::{Bind, UpdateStatus, operation::Action},
     v1::{NamespaceAddresses, NodeSpec, NodeStatus, Object},
 };
+use boss_server_fixtures::{registry_of, view_after};
 use proptest::{collection::vec, option, prelude::*, test_runner::RngSeed};
 use prost::Message;
 use serde_json::json;
 
 use super::*;
-use crate::{
-    controllers::testing::{registry_of, view_after},
-    network_policy::tests::object,
-};
+use crate::network_rules::tests::object;
 
 /// Builds a node. Each pod is given as a namespace number and the last byte of its address.
 fn node(number: u8, pods: &[(u8, u8)]) -> Node {
@@ -128,7 +126,7 @@ fn pod(namespace: &str, address: &str) -> Object {
 
 /// Returns a registry with a pod of ns0 and one of ns1 on a node that lists these hosts for ns0.
 fn registry_listing(hosts: &[u8]) -> View {
-    let mut node = crate::scheduler::tests::node("n0 cpu=4").node().unwrap().clone();
+    let mut node = boss_server_fixtures::node("n0 cpu=4").node().unwrap().clone();
     node.spec.get_or_insert_default().pod_cidrs = vec!["10.208.0.0/24".to_owned()];
     let ips = hosts.iter().map(|host| format!("10.208.0.{host}")).collect();
     let listed = NamespaceAddresses { namespace: "ns0".to_owned(), ips };

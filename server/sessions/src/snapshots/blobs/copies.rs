@@ -13,9 +13,10 @@ use boss_proto::{
     v1,
 };
 use boss_raft::state::{Record, View};
+use boss_server_access::error::Error;
+use boss_server_objects::nodes::is_ready;
 
 use super::SOURCES_MAX;
-use crate::{error::Error, sessions::snapshots::is_ready};
 
 /// Returns the nodes from which `node` may copy `image`, which has a digest. For a snapshot, success
 /// means that it needs no access to its base image, whose layers it includes.

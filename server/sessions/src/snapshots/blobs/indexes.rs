@@ -12,18 +12,17 @@ use boss_proto::{
     v1::{self, image_content_call::Body, image_index_request::Action},
 };
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Error};
+use boss_server_objects::{
+    SYSTEM_NAMESPACE,
+    image_indexes::{self, access, object_name},
+};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ring::hmac;
 
 use super::BlobsService;
-use crate::{
-    admission::SYSTEM_NAMESPACE,
-    auth::Identity,
-    error::Error,
-    image_indexes::{self, access, object_name},
-    sessions::storage_snapshots::storage_key,
-};
+use crate::storage_snapshots::storage_key;
 
 /// The concurrent requests to the bucket for one read.
 const BUCKET_READS: usize = 16;

@@ -17,18 +17,15 @@ use boss_proto::{
     },
 };
 use boss_raft::state::View;
+use boss_server_access::{auth::Identity, error::Error};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::{BlobsService, review};
 use crate::{
-    auth::Identity,
-    error::Error,
-    sessions::{
-        snapshots::{ready_first, split_blob},
-        storage_snapshots::storage_key,
-    },
+    snapshots::{ready_first, split_blob},
+    storage_snapshots::storage_key,
 };
 
 /// The time that a node has to send a blob, before the next one is asked.
@@ -195,9 +192,9 @@ mod tests {
         manifest,
         raft::v1::{UpdateStatus, operation::Action},
     };
+    use boss_server_fixtures::{registry_of, view_after};
 
     use super::*;
-    use crate::controllers::testing::{registry_of, view_after};
 
     const OBJECTS: [&str; 3] = [
         "kind: Namespace\nmetadata: {name: a}",

@@ -9,10 +9,11 @@ use boss_base::{
 };
 use boss_proto::v1::{Object, ObjectMeta, Revocation, RevocationSpec};
 use boss_raft::state::credentials::Target;
+use boss_server_access::auth::Authenticator;
+use boss_server_fixtures::registry_with;
 use http::HeaderMap;
 
 use super::*;
-use crate::{auth::Authenticator, controllers::testing::registry_with};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
