@@ -67,15 +67,11 @@ help:
 	@:$(info $(HELP))
 
 build-deps:
-	@./.ci/deps build
-
-check-deps: build-deps
-	@./.ci/deps check
+	@./.ci/install build
 
 # Install what the tests need.
-deps: check-deps
-	@./.ci/deps test
-	@./.ci/test-tools
+deps:
+	@./.ci/install test
 
 # The binaries that clusters run. Only `build` makes them with optimization: other packages on the command line would
 # give their dependencies other features, such as tokio's paused clock.
@@ -128,7 +124,7 @@ run: quick
 
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
-# Docker, podman and gVisor, as .ci/test-tools unpacks them.
+# Docker, podman and gVisor, as `make deps` unpacks them.
 test release-check test-long test-emulated-host: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
 # The same generated inputs in every run; `make test PROPTEST_RNG_SEED=$RANDOM` tries others.
 test: export PROPTEST_RNG_SEED ?= 1
@@ -162,7 +158,7 @@ AARCH64 := $(CARGO_TARGET_DIR)/cross/aarch64-unknown-linux-gnu/quick
 
 # Run the README's first example and the conformance tests on an emulated ARM server; needs root.
 test-aarch64:
-	@./.ci/deps test-aarch64
+	@./.ci/install build aarch64
 	packaging/cross-build aarch64-unknown-linux-gnu --profile quick $(PROGRAMS) --test node
 	KERNEL=linux-image-arm64-16k chaos-tests/emulated-arm/run chaos-tests/emulated-arm/scenario $(addprefix $(AARCH64)/,bossctl boss-server boss-node boss-guest) \
 	    $$(ls -t $(AARCH64)/deps/node-* | grep -v '\.[a-z]*$$' | head -n 1)
@@ -172,46 +168,23 @@ check-macos: build-deps
 	packaging/cross-build aarch64-apple-darwin --profile quick
 
 # Check formatting, lints and documentation, without changing files.
-check: fmt security python javascript check-console clippy clippy-wasm doc-lints
+check: fmt lint clippy clippy-wasm doc-lints
 
 # Check the formatting.
 fmt:
 	$(CARGO) fmt --all -- --check
 	$(CARGO) fmt --manifest-path node/wasm/Cargo.toml -- --check
 
-# Check that the tests named in docs/operate/security-guarantees.md exist.
-security:
-	./.ci/check-security
-
-PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
-
-# Lint the Python files, check their types, and test the release check. Scenario scripts need no annotations, and import from their own directory.
-python: check-deps
-	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
-	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
-	$(PYTHON_TOOLS)/ruff check --no-cache .
-	chaos-tests/bench/tables/write.py
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter chaos-tests/src/explore chaos-tests/memory chaos-tests/bench/task_images chaos-tests/bench/tables
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null python/boss_sdk python/examples python/tests
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null --ignore-missing-imports --allow-subclassing-any --allow-untyped-decorators \
-	    $(addprefix docs/harnesses/,training verifiers-task openenv-task)
-	for directory in $$(find chaos-tests/tests chaos-tests/episodes chaos-tests/src chaos-tests/bench/src packaging -name '*.py' -printf '%h\n' | sort -u); do \
-	    $(PYTHON_TOOLS)/mypy --check-untyped-defs --ignore-missing-imports --cache-dir $(PYTHON_TOOLS)/../cache $$directory/*.py || exit; \
-	done
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null --ignore-missing-imports chaos-tests/tests/system/e2b/webhooks.py
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null packaging/release_check
-	PYTHONPATH=$(CURDIR)/packaging python3 -B -m unittest --quiet release_check.test_check
+# Check all that is not Rust, or ONLY one part: security, python, javascript or console.
+lint:
+	./.ci/lint $(ONLY)
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
-
-# Lint the JavaScript files; needs the clients that `make deps` installs with micromamba.
-javascript: check-deps
-	test ! -e $(CLIENTS)/complete || $(CLIENTS)/bin/node $(CLIENTS)/javascript/node_modules/eslint/bin/eslint.js .
-
 IN_CONSOLE := cd gateway/console && export PATH="$(CLIENTS)/current/bin:$(CURDIR)/gateway/console/node_modules/.bin:$$PATH"
 
 # Format the web console's source, and build gateway/console/dist, which the binaries embed.
-console: check-deps
+console:
+	@./.ci/install console >/dev/null
 	$(IN_CONSOLE) && prettier --log-level warn --write src scripts tests && node scripts/build.ts
 
 # Take the screenshots of the web console for the docs; needs root.
@@ -221,11 +194,6 @@ screenshots: deps programs
 # Measure the web console's size, first paint, updates and long lists; needs root.
 bench-console: deps build
 	$(IN_CONSOLE) && BOSSCTL=$(RELEASE)/bossctl node scripts/measure.ts
-
-# Check the web console's format, types and lints, and that gateway/console/dist is current.
-check-console: check-deps
-	test ! -e $(CLIENTS)/complete || { $(IN_CONSOLE) && prettier --log-level warn --check src scripts tests && tsc && \
-	    eslint --max-warnings 0 . && node scripts/build.ts --check; }
 
 # Run clippy; warnings are errors.
 clippy:
@@ -355,7 +323,7 @@ bench-vms: deps tools
 
 # Measure the shipped build, and rewrite the tables of docs/benchmarks.md, or that of SECTION; needs root and an idle machine.
 bench-tables: deps tools wasm
-	peers=$$(./.ci/bench-peers) && PATH=$$peers:$$PATH chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
+	peers=$$(./.ci/install bench-peers) && PATH=$$peers/bin:$(CARGO_TARGET_DIR)/tools/buildkit:$$PATH chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
 
 # Compare the registry with etcd, which must be installed.
 bench-etcd: tools

@@ -45,7 +45,7 @@ pub fn find_with_bugs(program: &'static str) -> Result<PathBuf, NotBuilt> {
 #[must_use]
 pub fn find_tool(path: &str) -> PathBuf {
     locate_tool(path)
-        .unwrap_or_else(|| panic!("{path} not found in the target directory: run `.ci/test-tools`"))
+        .unwrap_or_else(|| panic!("{path} not found in the target directory: run `.ci/install`"))
 }
 
 /// Whether [`find_tool`] would find it.

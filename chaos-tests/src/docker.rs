@@ -63,7 +63,7 @@ impl Docker {
         Self { cli, python, serve, cluster }
     }
 
-    /// The path of a file that `.ci/docker-clients` has installed, such as `bin/docker`.
+    /// The path of a file of the tool `docker-clients`, such as `bin/docker`.
     #[must_use]
     pub fn path(name: &str) -> PathBuf {
         binaries::find_tool("tools/docker-clients/complete").with_file_name(name)

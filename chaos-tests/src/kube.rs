@@ -1,5 +1,5 @@
 //! Runs a real Kubernetes, as the baseline of benchmarks and the reference of differential tests.
-//! It uses fixed ports, so it runs inside [`crate::net::in_new_namespaces`]. `.ci/kubernetes` installs
+//! It uses fixed ports, so it runs inside [`crate::net::in_new_namespaces`]. `.ci/install` installs
 //! its binaries.
 
 use std::{

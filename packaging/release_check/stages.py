@@ -16,7 +16,7 @@ ON_EMULATED_HOST = "chaos-tests/emulated-host/run"
 
 DEPS = Preparation("install-test-tools", "make deps")
 # It is reused because a new commit would relink the programs, and all stages must test the same files.
-PACKAGES = Preparation("build-packages", f"./.ci/deps release-check; make dist FROM= DIST={DIST}", reusable=True)
+PACKAGES = Preparation("build-packages", f"./.ci/install release-check; make dist FROM= DIST={DIST}", reusable=True)
 UNPACK = Preparation(
     "unpack-programs",
     f"cd {DIST}; sha256sum --check SHA256SUMS; rm -rf ../programs; mkdir ../programs; "
@@ -30,12 +30,12 @@ BUILD_TESTS = Preparation(
 BUILD_TOOLS = Preparation("build-tools", "make tools")
 LAST_RELEASE = Preparation("build-last-release", "./.ci/release")
 LAST_RELEASE_OPTIMIZED = Preparation("build-last-release-optimized", "./.ci/release release")
-KUBERNETES = Preparation("install-kubernetes", "./.ci/kubernetes")
+KUBERNETES = Preparation("install-kubernetes", "./.ci/install kubernetes")
 LONG_TEST_TOOLS = Preparation(
     "install-long-test-tools",
-    f"./.ci/kubernetes-programs; ./.ci/harnesses; ./.ci/desktop {PROGRAMS}/bossctl; ./.ci/frameworks",
+    f"./.ci/install long-tests; ./.ci/desktop {PROGRAMS}/bossctl; ./.ci/lint inspect",
 )
-SEMVER_CHECKS = Preparation("install-cargo-semver-checks", f"{HERE}/compare-api install-cargo-semver-checks")
+SEMVER_CHECKS = Preparation("install-cargo-semver-checks", "./.ci/install cargo-semver-checks")
 EMULATED_KERNEL = Preparation("install-emulated-host", f"{ON_EMULATED_HOST} true")
 APPARMOR = Preparation(
     "install-apparmor",

@@ -206,7 +206,7 @@ enum Benchmark {
     },
     /// Pod networks compared with Docker's: starts, nginx behind a published port, and an idle
     /// agent with many networks. Needs root, Debian's docker.io and wrk, and the image that
-    /// .ci/test-tools builds.
+    /// `make deps` builds.
     Networks {
         /// Number of sequential starts on each side.
         #[arg(long, default_value_t = 30)]
@@ -219,8 +219,7 @@ enum Benchmark {
         idle: usize,
     },
     /// The REST API, scheduling, pod starts and Helm compared with a real Kubernetes, with one
-    /// server each. Needs root and the tools that .ci/kubernetes, .ci/clients and .ci/test-tools
-    /// install.
+    /// server each. Needs root and `.ci/install test kubernetes`.
     Kubernetes {
         /// Runs of each measurement on each side.
         #[arg(long, default_value_t = 5)]
@@ -237,7 +236,7 @@ enum Benchmark {
         runs: usize,
     },
     /// Requests through the credential proxy, compared with nginx, and the start of a sandbox with
-    /// a credential. Needs root and `.ci/test-tools long`.
+    /// a credential. Needs root and `.ci/install https.tar`.
     Credentials {
         /// Number of alternating runs of each side.
         #[arg(long, default_value_t = 5)]

@@ -17,7 +17,7 @@ use boss_chaos_tests::{
 use bossctl_bootstrap::dev::shell_image;
 use serde_json::{Value, json};
 
-/// The last file that `.ci/console` installs.
+/// The last file that `.ci/install console` creates.
 const PACKAGE: &str = "tools/console/installed.json";
 /// The timeout for one test file. It is below nextest's limit, so that the output is shown.
 const TIMEOUT: Duration = Duration::from_secs(320);

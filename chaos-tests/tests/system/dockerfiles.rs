@@ -66,7 +66,8 @@ mod long {
         if !requirements::are_met(&[]) {
             return;
         }
-        let installed = Command::new(format!("{CRATE}/../.ci/buildkit")).output().unwrap();
+        let installed =
+            Command::new(format!("{CRATE}/../.ci/install")).arg("buildkit").output().unwrap();
         assert!(installed.status.success(), "{installed:?}");
         let path = format!(
             "{}:{}",

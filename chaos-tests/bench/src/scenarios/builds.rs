@@ -179,7 +179,8 @@ impl BuildKit {
     async fn start() -> Result<Self, BoxError> {
         let dir = tempfile::tempdir()?;
         let printed = dir.path().join("programs");
-        let mut install = Command::new(format!("{SCRIPTS}/buildkit"));
+        let mut install = Command::new(format!("{SCRIPTS}/install"));
+        install.arg("buildkit");
         let exit = Process::spawn(install.stdout(File::create(&printed)?))?.wait_blocking();
         wait::holds(exit == Exit::Code(0), "cannot install BuildKit")?;
         let programs = fs::read_to_string(printed)?.trim().to_owned();

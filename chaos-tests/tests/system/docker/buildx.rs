@@ -1,4 +1,4 @@
-//! Tests builds by clients that have buildx. `.ci/harnesses` installs the devcontainers CLI.
+//! Tests builds by clients that have buildx. The tool `harnesses` has the devcontainers CLI.
 
 use boss_base::skip;
 use boss_chaos_tests::{binaries, docker::Docker};

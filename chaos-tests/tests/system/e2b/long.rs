@@ -1,4 +1,4 @@
-//! The slow tests of E2B's API, and those of the harnesses. `.ci/harnesses` installs their tools.
+//! The slow tests of E2B's API, and those of the harnesses. They need `.ci/install long-tests`.
 
 use std::{os::unix::fs::symlink, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Runs the pages about training, each on an empty machine that has no route to any other host.
-//! `.ci/frameworks` installs their tools.
+//! `.ci/install long-tests` provides their tools.
 
 use std::time::Duration;
 

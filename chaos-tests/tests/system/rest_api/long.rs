@@ -1,4 +1,4 @@
-//! Tests Prometheus and OpenTofu, which `.ci/kubernetes-programs` installs.
+//! Tests Prometheus and OpenTofu, which `.ci/install kubernetes-programs` provides.
 
 use std::{fs, time::Duration};
 

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Usage: scenarios.sh SCENARIO... Runs in an empty directory. BOSSCTL is the program, and IMAGE is openssh.tar of .ci/test-tools.
+# Usage: scenarios.sh SCENARIO... Runs in an empty directory. BOSSCTL is the program, and IMAGE is openssh.tar of .ci/tools.txt.
 # shellcheck disable=SC2016 # the pod's shell expands the commands
 set -euxo pipefail
 
