@@ -21,6 +21,9 @@ FIRST ?= 1
 FROM ?=
 DIST ?= dist
 PREFIX ?= /usr/local
+MACHINE ?= host
+MODE ?=
+BENCH ?= all
 # The Cargo profile of `make bench-compare`: release or dev.
 BENCH_PROFILE ?= release
 ROUNDS ?= 5
@@ -30,6 +33,7 @@ RESULTS ?= $(CARGO_TARGET_DIR)/release-check
 RELEASE := $(CARGO_TARGET_DIR)/release
 DEBUG := $(CARGO_TARGET_DIR)/debug
 QUICK := $(CARGO_TARGET_DIR)/quick
+TOOLS := $(CARGO_TARGET_DIR)/tools
 BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(QUICK)/bossctl
 CARGO := cargo
 
@@ -66,9 +70,6 @@ endef
 help:
 	@:$(info $(HELP))
 
-build-deps:
-	@./.ci/install build
-
 # Install what the tests need.
 deps:
 	@./.ci/install test
@@ -78,22 +79,21 @@ deps:
 PROGRAMS := --package boss-server --package boss-node --package boss-guest --package bossctl --bins
 
 # Build the binaries with optimization. These are the ones that are packaged, measured and tested for a release.
-build: build-deps
+build:
+	@./.ci/install build
 	$(CARGO) build --locked --release $(PROGRAMS)
 
 # Build the binaries of `make run`, in the shortest time.
-quick: build-deps
+quick:
+	@./.ci/install build
 	$(CARGO) build --locked --profile quick --no-default-features $(PROGRAMS)
-
-# Build the binaries for tests. With --workspace, dependencies get the same features as in `make test`, so they are built once for both.
-programs: build-deps
-	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin boss-guest --bin bossctl
 
 # boss-wasm is a separate workspace, because it takes longer to build than all the rest.
 WASM := --locked --manifest-path node/wasm/Cargo.toml --target-dir $(CARGO_TARGET_DIR)/wasm
 
 # Build boss-wasm, which nodes need for the class wasm, and put it beside boss-node.
-wasm: build-deps
+wasm:
+	@./.ci/install build
 	$(CARGO) build --release $(WASM)
 	for dir in quick debug release; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
 
@@ -125,11 +125,12 @@ run: quick
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
 # Docker, podman and gVisor, as `make deps` unpacks them.
-test release-check test-long test-emulated-host: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
+test release-check test-long: export PATH := $(PATH):$(TOOLS)/runtimes
 # The same generated inputs in every run; `make test PROPTEST_RNG_SEED=$RANDOM` tries others.
 test: export PROPTEST_RNG_SEED ?= 1
 
-test-programs: build-deps
+test-programs:
+	@./.ci/install build
 	$(CARGO) test --locked --no-run
 	$(CARGO) build $(WASM)
 
@@ -147,28 +148,35 @@ upgrade: deps
 	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
 
 # Run all that a release must pass, or the stages in STAGE, except those that have passed unless FORCE=1; needs root.
-# test-long and test-emulated-host are parts of it.
-release-check test-long test-emulated-host:
+# test-long is a part of it.
+release-check test-long:
 	@PYTHONPATH=$(CURDIR)/packaging exec python3 -B -m release_check '$(RESULTS)' --stage '$(STAGE)' $(if $(FORCE),--force)
 test-long: STAGE = upgrade long-* kubernetes explore-* install-script packages cargo-install emulated-*
-test-emulated-host: STAGE = emulated-*
-test-long test-emulated-host: FORCE = 1
+test-long: FORCE = 1
 
 AARCH64 := $(CARGO_TARGET_DIR)/cross/aarch64-unknown-linux-gnu/quick
 
-# Run the README's first example and the conformance tests on an emulated ARM server; needs root.
-test-aarch64:
+# Test on a MACHINE in QEMU; needs root. `host` runs the release check's stages for the emulated host. `systemd` tests the units
+# of docs/systemd, and needs mmdebstrap. `aarch64` runs the README's first example and the conformance tests on an ARM server.
+test-emulated: $(if $(filter systemd,$(MACHINE)),build)
+ifeq ($(MACHINE),host)
+	$(MAKE) release-check STAGE='emulated-*' FORCE=1
+else ifeq ($(MACHINE),systemd)
+	release=$$(./.ci/release) && chaos-tests/systemd/run $(RELEASE) $$release
+else ifeq ($(MACHINE),aarch64)
 	@./.ci/install build aarch64
 	packaging/cross-build aarch64-unknown-linux-gnu --profile quick $(PROGRAMS) --test node
 	KERNEL=linux-image-arm64-16k chaos-tests/emulated-arm/run chaos-tests/emulated-arm/scenario $(addprefix $(AARCH64)/,bossctl boss-server boss-node boss-guest) \
 	    $$(ls -t $(AARCH64)/deps/node-* | grep -v '\.[a-z]*$$' | head -n 1)
+else
+	$(error MACHINE must be host, systemd or aarch64)
+endif
 
-# Check that bossctl compiles and links for macOS.
-check-macos: build-deps
-	packaging/cross-build aarch64-apple-darwin --profile quick
-
-# Check formatting, lints and documentation, without changing files.
-check: fmt lint clippy clippy-wasm doc-lints
+# Check formatting, lints and documentation, without changing files. With the variables that `make clippy` gives Cargo,
+# rustdoc does not check the crates a second time.
+check: fmt lint clippy clippy-wasm
+	RUSTC_WORKSPACE_WRAPPER=$$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
+	    RUSTDOC=$(CURDIR)/.ci/rustdoc-check RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 # Check the formatting.
 fmt:
@@ -179,22 +187,6 @@ fmt:
 lint:
 	./.ci/lint $(ONLY)
 
-CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
-IN_CONSOLE := cd gateway/console && export PATH="$(CLIENTS)/current/bin:$(CURDIR)/gateway/console/node_modules/.bin:$$PATH"
-
-# Format the web console's source, and build gateway/console/dist, which the binaries embed.
-console:
-	@./.ci/install console >/dev/null
-	$(IN_CONSOLE) && prettier --log-level warn --write src scripts tests && node scripts/build.ts
-
-# Take the screenshots of the web console for the docs; needs root.
-screenshots: deps programs
-	$(IN_CONSOLE) && BOSSCTL=$(DEBUG)/bossctl node scripts/screenshots.ts
-
-# Measure the web console's size, first paint, updates and long lists; needs root.
-bench-console: deps build
-	$(IN_CONSOLE) && BOSSCTL=$(RELEASE)/bossctl node scripts/measure.ts
-
 # Run clippy; warnings are errors.
 clippy:
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
@@ -203,15 +195,17 @@ clippy:
 clippy-wasm:
 	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) rustc $(WASM) -- -D warnings
 
-# Build the documentation; warnings are errors.
-doc:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
+IN_CONSOLE := cd gateway/console && export PATH="$(TOOLS)/clients/current/bin:$(CURDIR)/gateway/console/node_modules/.bin:$$PATH"
 
-# Check the documentation without rendering it. With the variables that `make clippy` gives Cargo, the crates are not
-# checked a second time.
-doc-lints:
-	RUSTC_WORKSPACE_WRAPPER=$$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
-	    RUSTDOC=$(CURDIR)/.ci/rustdoc-check $(MAKE) doc
+# Format the web console's source, and build gateway/console/dist, which the binaries embed. SCREENSHOTS=1 then takes the
+# screenshots for the docs, and needs root. With --workspace, dependencies get the same features as in `make test`.
+console: $(if $(SCREENSHOTS),deps)
+	@./.ci/install console >/dev/null
+	$(IN_CONSOLE) && prettier --log-level warn --write src scripts tests && node scripts/build.ts
+ifneq ($(SCREENSHOTS),)
+	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin boss-guest --bin bossctl
+	$(IN_CONSOLE) && BOSSCTL=$(DEBUG)/bossctl node scripts/screenshots.ts
+endif
 
 # Generate docs/reference and the tables of docs/operate/metrics.md from the code.
 reference: deps
@@ -252,9 +246,19 @@ watch-pods:
 delete-example:
 	$(BOSSCTL) delete -f $(EXAMPLE)
 
-# Measure failover, pod start and idle cost on this machine.
-bench: tools
-	$(RELEASE)/boss-bench all
+# Measure failover, pod start and idle cost, or run another BENCH of `boss-bench --help`, such as etcd or vms. Two more need root:
+# `tables` rewrites the tables of docs/benchmarks.md, or that of SECTION, and `console` measures the web console.
+ifeq ($(BENCH),tables)
+bench: deps tools wasm
+	peers=$$(./.ci/install bench-peers) && PATH=$$peers/bin:$(TOOLS)/buildkit:$$PATH \
+	    chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
+else ifeq ($(BENCH),console)
+bench: deps build
+	$(IN_CONSOLE) && BOSSCTL=$(RELEASE)/bossctl node scripts/measure.ts
+else
+bench: $(if $(filter vms,$(BENCH)),deps) tools
+	$(RELEASE)/boss-bench $(BENCH)
+endif
 
 # Inject faults into clusters for MINUTES and check their histories, or repeat one SEED; needs root.
 chaos: deps tools
@@ -265,46 +269,38 @@ explore: deps
 	$(CARGO) build --locked --workspace --bins
 	$(DEBUG)/boss-chaos explore --minutes $(MINUTES) $(addprefix --seed ,$(SEED))
 
-# Test the units of docs/systemd in a virtual machine; needs root, QEMU and mmdebstrap.
-test-systemd: build
-	release=$$(./.ci/release) && chaos-tests/systemd/run $(RELEASE) $$release
-
 # Simulate the whole control plane with SEEDS seeds starting at FIRST, or one SEED with its log.
 simulate:
 	$(CARGO) build --locked --release --workspace --bin boss-chaos --bin boss-simulate
 	$(if $(SEED),$(RELEASE)/boss-simulate --seed $(SEED) --log,$(RELEASE)/boss-chaos simulate --seeds $(SEEDS) --first $(FIRST) --jobs $$(nproc))
 
-# Build binaries with the deliberate bugs. The feature affects only the workspace crates, so both builds share a
-# directory; the faulty binaries are copied out before the normal ones are rebuilt.
-bugged: deps
+# Show that each deliberate bug is found, or ONLY one. MODE=simulated shows which of them at most SEEDS simulations find, and
+# MODE=failpoints kills servers and agents at each failpoint. The feature affects only the workspace crates, so both builds
+# share a directory; the faulty binaries are copied out before the normal ones are rebuilt.
+bugs: deps
 	$(CARGO) build --locked --bins --features boss-base/deliberate-bugs
 	mkdir -p $(CARGO_TARGET_DIR)/bugs
-	cp -f $(addprefix $(CARGO_TARGET_DIR)/debug/,boss-server boss-node boss-simulate) $(CARGO_TARGET_DIR)/bugs/
+	cp -f $(addprefix $(DEBUG)/,boss-server boss-node boss-simulate) $(CARGO_TARGET_DIR)/bugs/
 	$(CARGO) build --locked --bins
+ifeq ($(MODE),)
+	$(DEBUG)/boss-chaos bugs $(addprefix --only ,$(ONLY))
+else ifeq ($(MODE),simulated)
+	$(DEBUG)/boss-chaos simulate --each-bug --seeds $(SEEDS)
+else ifeq ($(MODE),failpoints)
+	$(DEBUG)/boss-chaos points $(addprefix --only ,$(ONLY))
+else
+	$(error MODE must be simulated, failpoints or empty)
+endif
 
-# Show that each deliberate bug is found, ONLY=name for one of them; needs no root.
-bugs: bugged
-	$(CARGO_TARGET_DIR)/debug/boss-chaos bugs $(addprefix --only ,$(ONLY))
-
-# Show which deliberate bugs simulations find, with at most SEEDS for each; needs no root.
-simulated-bugs: bugged
-	$(CARGO_TARGET_DIR)/debug/boss-chaos simulate --each-bug --seeds $(SEEDS)
-
-# Kill servers and agents at each failpoint, ONLY=name for one of them; needs no root.
-points: bugged
-	$(CARGO_TARGET_DIR)/debug/boss-chaos points $(addprefix --only ,$(ONLY))
-
-# Run EPISODES of E2B's SDK during an upgrade and kills; needs root.
-soak-episodes: deps build
-	release=$$(./.ci/release) && tools=$(CARGO_TARGET_DIR)/tools && PATH=$$tools/criu:$$PATH unshare --net \
-	    $$tools/clients/bin/python -B chaos-tests/episodes/soak.py $(RELEASE) $$tools/python.tar --release $$release --episodes $(EPISODES)
-
-# Run the episodes, and then the chaos tests for HOURS; needs root.
-soak: soak-episodes tools
-	$(RELEASE)/boss-chaos run --minutes $$(( 60 * $(HOURS) ))
+# Run EPISODES of E2B's SDK during an upgrade and kills, and then the chaos tests for HOURS, which may be 0; needs root.
+soak: deps $(if $(filter 0,$(HOURS)),build,tools)
+	release=$$(./.ci/release) && PATH=$(TOOLS)/criu:$$PATH unshare --net \
+	    $(TOOLS)/clients/bin/python -B chaos-tests/episodes/soak.py $(RELEASE) $(TOOLS)/python.tar --release $$release --episodes $(EPISODES)
+	$(if $(filter 0,$(HOURS)),,$(RELEASE)/boss-chaos run --minutes $$(( 60 * $(HOURS) )))
 
 # Fuzz every parser, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them.
-fuzz: build-deps
+fuzz:
+	@./.ci/install build
 	BOSS_FUZZ_SECONDS=$(FUZZ_SECONDS) BOSS_FUZZ_SEED=$${BOSS_FUZZ_SEED:-$$(date +%s)} \
 	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-gateway -p boss-proxy -p boss-server -p boss-server-api \
 	        -p boss-server-membership -p boss-server-registry -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
@@ -316,18 +312,6 @@ bench-compare: deps $(if $(filter dev,$(BENCH_PROFILE)),,tools)
 	$(if $(filter dev,$(BENCH_PROFILE)),$(CARGO) build --locked --workspace --bins)
 	release=$$(./.ci/release $(BENCH_PROFILE)) && \
 	    $(if $(filter dev,$(BENCH_PROFILE)),$(DEBUG),$(RELEASE))/boss-bench compare --release $$release --rounds $(ROUNDS)
-
-# Print the time to boot a microVM and run a command, with KVM if it works here; needs root.
-bench-vms: deps tools
-	$(RELEASE)/boss-bench vms
-
-# Measure the shipped build, and rewrite the tables of docs/benchmarks.md, or that of SECTION; needs root and an idle machine.
-bench-tables: deps tools wasm
-	peers=$$(./.ci/install bench-peers) && PATH=$$peers/bin:$(CARGO_TARGET_DIR)/tools/buildkit:$$PATH chaos-tests/bench/tables/write.py --bench $(RELEASE)/boss-bench --only '$(SECTION)'
-
-# Compare the registry with etcd, which must be installed.
-bench-etcd: tools
-	$(RELEASE)/boss-bench etcd
 
 # Stop the development cluster and delete its state directory.
 clean-dev:

@@ -1,7 +1,7 @@
 """Runs training episodes through `bossctl serve` while servers and agents are killed and upgraded.
 
 Fails if an episode fails, if anything of a sandbox is left, or if memory grows. Needs root, E2B's
-SDK, and a network namespace of its own: see `make soak-episodes`.
+SDK, and a network namespace of its own: see `make soak`.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-// Measures the console's size, its first paint, how soon it shows a change, and a list of 10,000 pods: `make bench-console`.
+// Measures the console's size, its first paint, how soon it shows a change, and a list of 10,000 pods: `make bench BENCH=console`.
 
 import type { Browser, Page } from "playwright-core";
 import { apply } from "../tests/support/bossctl.ts";

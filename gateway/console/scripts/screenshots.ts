@@ -1,4 +1,4 @@
-// Takes the screenshots for the docs: `make screenshots`.
+// Takes the screenshots for the docs: `make console SCREENSHOTS=1`.
 
 import { join } from "node:path";
 import { bossctl } from "../tests/support/bossctl.ts";

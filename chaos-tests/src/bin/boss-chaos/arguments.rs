@@ -34,7 +34,7 @@ pub(crate) enum ChaosCommand {
     Explore(Explore),
     /// Minimize a failing sprint by removing faults, clients and operations while it still fails.
     Shrink(Shrink),
-    /// Kill servers and agents at each of their failpoints while clients work. Needs `make points`.
+    /// Kill servers and agents at each of their failpoints while clients work. Needs `make bugs`.
     Points(Points),
     /// Run many simulations of the whole control plane, each in its own process. Does not need
     /// root.

@@ -83,7 +83,7 @@ exec /usr/bin/qemu-system-x86_64 "${words[@]}"
     }
 }
 
-/// These tests need working KVM. `make test-emulated-host` runs them on a CPU that is fast enough
+/// These tests need working KVM. `make test-emulated` runs them on a CPU that is fast enough
 /// to finish the firmware before the first timer interrupt.
 mod kvm {
     use super::*;
