@@ -2,6 +2,7 @@
 
 mod definition;
 mod journald;
+mod renamed_targets;
 
 use std::io::{self, IsTerminal, Write};
 
@@ -69,7 +70,7 @@ pub enum Error {
 /// Under journald, each line gets a priority prefix.
 pub fn init(format: Format, filter: &str) -> Result<(), Error> {
     let directives = std::env::var("BOSS_LOG").unwrap_or_else(|_| filter.to_owned());
-    let filter = EnvFilter::try_new(directives).map_err(Error::Filter)?;
+    let filter = EnvFilter::try_new(renamed_targets::expand(&directives)).map_err(Error::Filter)?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let is_journal = journald::is_journal();
     match format {
