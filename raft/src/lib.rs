@@ -35,8 +35,6 @@ mod testing;
 
 use boss_base::metric_definitions::raft as metric_definitions;
 
-pub use boss_raft_state as state;
-pub use boss_raft_state::{ApplyVersion, WatchFilter};
 pub use config::{Config, ElectionProfile, ReadMode};
 pub use export::{AppliedChanges, Exporter, LoggedCommand};
 pub use handle::{

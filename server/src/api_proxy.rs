@@ -19,7 +19,7 @@ use boss_proxy::{
     Endpoint, Socket,
     upstream::{self, Trust},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{
     audit::{Audit, Call, truncate},
     auth::Authenticator,

@@ -27,9 +27,10 @@ use boss_proto::{
     limits::{CERTIFICATE_LIFETIME, CERTIFICATE_LIFETIME_MIN},
 };
 use boss_raft::{
-    ApplyVersion, ElectionProfile, Member, ReadMode,
+    ElectionProfile, Member, ReadMode,
     config::{DISK_RESERVE_BYTES, Store},
 };
+use boss_raft_state::ApplyVersion;
 use boss_server_membership::Lifetimes;
 use clap::Parser;
 

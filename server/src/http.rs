@@ -29,7 +29,8 @@ use boss_proto::{
     kind::Kind,
     limits::{HTTP_CONNECTIONS_MAX, HTTP_CONNECTIONS_PER_SOURCE_MAX},
 };
-use boss_raft::{Handle, ReadError, state::View};
+use boss_raft::{Handle, ReadError};
+use boss_raft_state::View;
 use boss_server_access::auth::Authenticator;
 use boss_server_api::permissions::{HTTP_ROUTES, KEY_SET_PATH};
 use boss_server_membership::pki::self_revocation::RevocationStatus;

@@ -13,7 +13,8 @@ use boss_proto::kind::Kind;
 use boss_proxy::{
     Certificate, Cluster, Endpoint, Failure, Proxy, Route, Scheme, Socket, Target, ingress::Routes,
 };
-use boss_raft::{Handle, WatchError, WatchFilter, state::View};
+use boss_raft::{Handle, WatchError};
+use boss_raft_state::{View, WatchFilter};
 use boss_server_access::sealing::Sealer;
 use boss_server_objects::ingress::{Settings, endpoints::choose, list_ingresses};
 use boss_server_registry::{nodes::Nodes, tls_secrets::Certificates};

@@ -153,6 +153,7 @@ mod tests {
         let mut files = Vec::new();
         collect_sources(crate_dir, &mut files);
         collect_sources(&crate_dir.join("../raft/src"), &mut files);
+        collect_sources(&crate_dir.join("../raft/state/src"), &mut files);
         assert!(files.len() > 100, "the source files were found");
         let patterns = [
             "connect_with_connector",

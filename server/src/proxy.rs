@@ -26,7 +26,8 @@ use boss_proxy::{
     Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
     sandbox::{Domain, Request, requested_host},
 };
-use boss_raft::{Handle, WatchError, WatchFilter, state::View};
+use boss_raft::{Handle, WatchError};
+use boss_raft_state::{View, WatchFilter};
 use boss_server_access::{audit::Audit, auth::Authenticator, error};
 use boss_server_api::middleware::trace_http;
 use boss_server_membership::pki::self_revocation::RevocationStatus;

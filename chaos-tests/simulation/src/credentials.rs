@@ -113,7 +113,7 @@ impl ClusterCredentials {
             bucket: None,
             profile: ElectionProfile::Standard,
             reads,
-            apply_version_max: boss_raft::ApplyVersion::NEWEST,
+            apply_version_max: boss_raft_state::ApplyVersion::NEWEST,
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             lifecycle: Default::default(),
             terminated_pods_max: 0,

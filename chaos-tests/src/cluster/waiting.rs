@@ -1,7 +1,7 @@
 //! Waits for conditions of a cluster. Each wait fails the test on timeout.
 
 use boss_proto::{object::Resource, v1};
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 
 use super::{Cluster, WAIT_TIMEOUT, or_fail};
 use crate::{http::get_status, process::Process, wait};

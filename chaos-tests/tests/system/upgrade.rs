@@ -17,7 +17,7 @@ use boss_chaos_tests::{
     workload::Workload,
 };
 use boss_proto::{ids::Revision, object::Resource, v1};
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 use tokio::task::JoinSet;
 
 /// The variable that names the directory with the last release's binaries.

@@ -44,7 +44,7 @@ pub(super) use self::volumes::content::serve as serve_volume;
 use self::{envd::SandboxRequest, problem::Problem};
 use super::{Api, body, credential::Caller};
 
-/// The value of [`super::pods::API_LABEL`].
+/// The value of [`boss_compat::pods::API_LABEL`].
 const API: &str = "e2b";
 /// The header with the sandbox port that the SDK addresses.
 const PORT_HEADER: &str = "e2b-sandbox-port";

@@ -79,7 +79,7 @@ pub struct HttpResponse {
 
 /// An HTTPS client. Plain HTTP is allowed only to loopback.
 pub struct HttpClient {
-    client: Client,
+    client: Box<Client>,
 }
 
 impl HttpClient {
@@ -94,7 +94,7 @@ impl HttpClient {
             allows_remote_http: false,
             ..Builder::new(trust)
         };
-        Ok(Self { client: builder.build() })
+        Ok(Self { client: Box::new(builder.build()) })
     }
 
     /// Sends a GET request.

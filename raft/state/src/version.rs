@@ -117,11 +117,8 @@ pub(super) const ADMISSION_POLICIES: ApplyVersion = ApplyVersion(15);
 /// Since this version pods can wait in the queue for a quota, and can be resized.
 pub(super) const QUEUES: ApplyVersion = ApplyVersion(16);
 
-/// Since this version the registry stores life cycle webhooks. Older servers would drop them.
-pub(super) const LIFECYCLE_WEBHOOKS: ApplyVersion = ApplyVersion(17);
-
 /// Since this version a namespace can turn warm sandboxes on or off, and other pods ignore them in
-/// quotas.
+/// quotas. It also adds life cycle webhooks, which older servers would drop.
 pub(super) const WARM_SANDBOXES: ApplyVersion = ApplyVersion(17);
 
 /// Since this version requests for a move or a rollback are fields of a pod. Older servers would
@@ -163,8 +160,6 @@ impl ApplyVersion {
     pub const WITH_ADMISSION_POLICIES: Self = ADMISSION_POLICIES;
     /// The first version with the queue, resizing, node groups and prepared images.
     pub const WITH_QUEUES: Self = QUEUES;
-    /// The first version with life cycle webhooks.
-    pub const WITH_LIFECYCLE_WEBHOOKS: Self = LIFECYCLE_WEBHOOKS;
     /// The first version with `spec.moveRequest` and `spec.recovery.storageSnapshot`.
     pub const WITH_REQUEST_FIELDS: Self = REQUEST_FIELDS;
     /// The first version whose servers know every current field and kind.

@@ -4,12 +4,10 @@
 use std::{path::Path, time::Duration};
 
 use boss_proto::{ids::ServerId, key::Key, kind::Kind, v1};
-use boss_raft::{
-    state::{
-        Digest,
-        rows::{Header, Row},
-    },
-    storage::{SledGenerations, SledStorage, Storage, StoreError},
+use boss_raft::storage::{SledGenerations, SledStorage, Storage, StoreError};
+use boss_raft_state::{
+    Digest,
+    rows::{Header, Row},
 };
 use prost::Message;
 

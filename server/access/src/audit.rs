@@ -26,10 +26,8 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_proto::{kind::Kind, limits::AUDIT_QUEUE_BYTES_MAX, v1::AuditState};
-use boss_raft::{
-    Exporter, LoggedCommand,
-    state::{Outcome, Position},
-};
+use boss_raft::{Exporter, LoggedCommand};
+use boss_raft_state::{Outcome, Position};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 

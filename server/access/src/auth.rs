@@ -14,7 +14,7 @@ mod token;
 pub use access_changes::AccessChanges;
 pub use authenticator::Authenticator;
 use boss_base::jwt;
-use boss_raft::state::credentials::InvalidCredential;
+use boss_raft_state::credentials::InvalidCredential;
 pub use certificate::Principal;
 pub(crate) use certificate::Problem as CertificateProblem;
 pub use identity::{Identity, Method, Role};
@@ -27,7 +27,7 @@ pub const AUTHENTICATED_GROUP: &str = "system:authenticated";
 /// The group of node agents.
 pub const NODES_GROUP: &str = "system:nodes";
 /// The group of servers.
-pub const SERVERS_GROUP: &str = boss_raft::state::rbac::SERVERS_GROUP;
+pub const SERVERS_GROUP: &str = boss_raft_state::rbac::SERVERS_GROUP;
 /// The only reserved group that a user's credential may claim. It is bound to the role `admin`.
 pub const ADMINS_GROUP: &str = "system:admins";
 /// The prefix of the user and group names that only Boss assigns.

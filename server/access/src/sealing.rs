@@ -19,7 +19,7 @@ use boss_proto::{
     v1::{self, Object, Sealed, SealingKey, Secret, object::Body},
     wire::Wire,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use bytes::Bytes;
 
 /// The interval at which the key file is reloaded. An operator typically adds a key and uses it

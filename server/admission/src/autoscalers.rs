@@ -1,7 +1,7 @@
 //! Admission of horizontal pod autoscalers: a write activates one, and its author must be allowed to scale the target.
 
 use boss_proto::{autoscaling, key::Key, v1::HorizontalPodAutoscaler};
-use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_raft_state::{ApplyVersion, rbac::Attributes};
 use boss_server_access::error::Refusal;
 
 use super::AdmissionContext;

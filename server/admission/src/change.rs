@@ -10,7 +10,7 @@ use boss_proto::{
     raft::v1::{Create, Operation, Update, operation::Action},
     v1::Object,
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_access::error::Refusal;
 
 use super::{

@@ -11,7 +11,7 @@ use boss_proto::{
     selector::Selector,
     v1::{DeleteCollectionRequest, DeleteRequest, Preconditions},
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Refusal};
 use prost::Message;
 

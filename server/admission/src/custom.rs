@@ -7,10 +7,7 @@ use std::{slice, sync::Arc};
 
 use boss_kubernetes::custom::{ConversionRequest, CustomForm, Writer};
 use boss_proto::{custom::Definition, key::Key, kind::Kind, selector::Selector, v1::Object};
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, View},
-};
+use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_access::error::Refusal;
 
 use super::{

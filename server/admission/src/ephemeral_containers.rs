@@ -6,10 +6,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Container, Object, PatchRequest, object::Body},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, rbac::Attributes},
-};
+use boss_raft_state::{ApplyVersion, Record, rbac::Attributes};
 use boss_server_access::error::Refusal;
 
 use super::{

@@ -10,7 +10,7 @@ use boss_proto::{
     references,
     v1::{Object, PolicyRule, RoleRef, object::Body},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     rbac::{self, Attributes},
 };
@@ -28,7 +28,7 @@ pub(super) fn check(
     old: Option<&Object>,
     object: &Object,
 ) -> Result<(), Refusal> {
-    if view.apply_version() >= boss_raft::ApplyVersion::WITH_ADMISSION_POLICIES
+    if view.apply_version() >= boss_raft_state::ApplyVersion::WITH_ADMISSION_POLICIES
         && boss_proto::scheduling::is_queue_update(old, object)
     {
         return Ok(());

@@ -3,7 +3,7 @@
 //! namespace. Cluster-scoped objects require a cluster-wide permission.
 
 use boss_proto::{kind::Kind, v1::Event};
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 
 use super::{AdmissionContext, checks::Report};
 

@@ -10,7 +10,7 @@ use boss_proto::{
     object::Resource,
     v1::{Object, Pod},
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Refusal, sealing::Sealer};
 
 use super::{

@@ -2,7 +2,7 @@
 
 use boss_compat::fastpath::resources::{Pool, Sandbox};
 use boss_proto::{kind::Kind, v1::Object};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Refusal};
 
 use super::escalation;

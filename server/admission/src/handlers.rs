@@ -20,7 +20,7 @@ use boss_proto::{
     object::Resource,
     v1::{Object, object::Body},
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_access::error::Refusal;
 
 use super::{AdmissionContext, Report, merge::Manager};

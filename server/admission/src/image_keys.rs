@@ -12,7 +12,7 @@ use boss_proto::{
     snapshots,
     v1::{Namespace, Pod, PodSnapshot, PodSpec},
 };
-use boss_raft::{ApplyVersion, state::View};
+use boss_raft_state::{ApplyVersion, View};
 
 use super::{AdmissionContext, Report};
 

@@ -1,6 +1,6 @@
 //! Authorizes impersonation. Pure: depends only on the view, the caller and the names.
 
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     rbac::{Attributes, service_account_of},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use boss_proto::{key::Key, kind::Kind, v1::Ingress};
 use boss_proxy::ingress::claim_hosts;
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 use boss_server_objects::ingress;
 

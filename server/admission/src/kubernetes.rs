@@ -10,7 +10,7 @@ use boss_proto::{
     manifest, references,
     v1::{FieldValidation, KubernetesPatch, Object, PatchRequest, kubernetes_patch::Type},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 use boss_server_access::error::Refusal;
 use serde_json::Value;
 

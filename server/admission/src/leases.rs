@@ -2,7 +2,7 @@
 //! delete it, because its dependents are deleted when it expires.
 
 use boss_proto::{key::Key, v1::Lease};
-use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_raft_state::{ApplyVersion, rbac::Attributes};
 use boss_server_access::error::Refusal;
 use pbjson_types::Timestamp;
 

@@ -84,9 +84,8 @@ use boss_proto::{
     },
     v1::{self, Object, Preconditions, RequestId},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, View, credentials::revokes_own_credential, rbac::Attributes},
+use boss_raft_state::{
+    ApplyVersion, Record, View, credentials::revokes_own_credential, rbac::Attributes,
 };
 use boss_server_access::{
     auth::{Identity, SERVERS_GROUP},
@@ -328,7 +327,8 @@ impl AdmissionContext<'_> {
         match self.authorize(&Attributes::for_object("delete", &key)) {
             Err(_)
                 if evict
-                    && self.view.apply_version() >= boss_raft::ApplyVersion::WITH_LARGE_OBJECTS =>
+                    && self.view.apply_version()
+                        >= boss_raft_state::ApplyVersion::WITH_LARGE_OBJECTS =>
             {
                 self.authorize(&Attributes::to_evict(&key))?;
             }

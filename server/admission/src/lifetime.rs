@@ -12,7 +12,7 @@ use boss_proto::{
     quantity::MilliCpu,
     v1::{Expiry, Pod, PodSpec},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 
 use super::{AdmissionContext, Report};

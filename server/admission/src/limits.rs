@@ -14,7 +14,7 @@ use boss_proto::{
         ResourceQuota, Resources, object::Body,
     },
 };
-use boss_raft::state::{View, feasible::claims::requested_bytes};
+use boss_raft_state::{View, feasible::claims::requested_bytes};
 
 use self::bounds::ResourceTotals;
 use super::checks::Report;

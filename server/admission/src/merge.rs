@@ -12,7 +12,7 @@ use boss_proto::{
     raft::v1::Operation,
     v1::{ApplyRequest, ManagedFields, Object, PatchRequest, object::Body},
 };
-use boss_raft::state::{Record, rbac::Attributes};
+use boss_raft_state::{Record, rbac::Attributes};
 use boss_server_access::error::Refusal;
 use pbjson_types::Timestamp;
 use prost::Message;

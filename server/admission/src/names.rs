@@ -7,7 +7,7 @@ use boss_proto::{
     limits::NAME_LEN_MAX,
     v1::{Object, RequestId},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Digest,
     requests::{RequestKey, RequestLookup},
 };

@@ -4,7 +4,7 @@ use boss_proto::{
     features::{self, Feature},
     v1::{Pod, PodSpec},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 
 use super::{AdmissionContext, Report};
 

@@ -11,7 +11,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Namespace, NetworkEncryption, Node},
 };
-use boss_raft::{ApplyVersion, state::View};
+use boss_raft_state::{ApplyVersion, View};
 use boss_server_access::error::Refusal;
 use boss_server_objects::SYSTEM_NAMESPACE;
 

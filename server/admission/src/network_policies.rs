@@ -6,7 +6,7 @@ use boss_proto::{
     object::Resource,
     v1::{NetworkPolicy, Pod},
 };
-use boss_raft::state::feasible::selects;
+use boss_raft_state::feasible::selects;
 use boss_server_objects::network_policy::{has_host_network, ignores_policies};
 
 use super::AdmissionContext;

@@ -5,7 +5,7 @@ use boss_proto::{
     pod_restart, references,
     v1::{Object, object::Body},
 };
-use boss_raft::state::feasible::HOSTNAME_LABEL;
+use boss_raft_state::feasible::HOSTNAME_LABEL;
 
 /// Applies to the pods of Kubernetes manifests and of workloads.
 pub(super) fn to_selector(old: Option<&Object>, object: &mut Object, is_from_kubernetes: bool) {

@@ -7,7 +7,7 @@ use boss_proto::{
     kind::Kind,
     v1::{self, Object, object::Body},
 };
-use boss_raft::state::{View, quota::QuotaResource};
+use boss_raft_state::{View, quota::QuotaResource};
 use boss_server_access::{auth::Identity, error::Refusal};
 
 /// The prefix of labels that only Boss and operators may set on a node, not its agent.

@@ -8,7 +8,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Object, OwnerReference},
 };
-use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_raft_state::{ApplyVersion, rbac::Attributes};
 use boss_server_access::error::Refusal;
 
 use super::{AdmissionContext, built_in, checks::Report};

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 
 use boss_proto::raft::v1::{Caller, Operation, Txn, operation::Action};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Refusal};
 
 use super::{

@@ -12,7 +12,7 @@ use boss_proto::{
     raft::v1::Caller,
     v1::{Namespace, PodSpec},
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 
 use super::Report;
 

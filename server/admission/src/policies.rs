@@ -14,7 +14,7 @@ use boss_proto::{
     references,
     v1::{ConfigMap, Namespace, Object, Pod, PodSpec, object::Body},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::{
     auth::{NODES_GROUP, Role, SERVERS_GROUP},
     error::Refusal,

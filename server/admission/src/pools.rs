@@ -20,7 +20,7 @@ use boss_proto::{
     },
     wire::Wire,
 };
-use boss_raft::state::{Digest, Record, View, feasible::HOSTNAME_LABEL, pools, rbac::Attributes};
+use boss_raft_state::{Digest, Record, View, feasible::HOSTNAME_LABEL, pools, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Refusal};
 use boss_server_objects::{network_policy::claims, nodes};
 use prost::Message;

@@ -8,7 +8,7 @@ use boss_proto::{
     references,
     v1::{Object, Pod, PodSpec, PriorityClass},
 };
-use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_raft_state::{ApplyVersion, rbac::Attributes};
 use boss_server_access::error::Refusal;
 
 use super::{AdmissionContext, checks::Report};

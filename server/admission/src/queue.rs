@@ -5,7 +5,7 @@ use boss_proto::{
     queue::{self, GUARANTEED, Guarantee, WEIGHT, Weight},
     v1::{Namespace, Object, Pod, object::Body},
 };
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 
 use super::Report;
 

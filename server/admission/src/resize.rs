@@ -11,10 +11,7 @@ use boss_proto::{
     resize::{self, Size},
     v1::{Container, Object, PatchRequest, Pod, PodSpec, object::Body},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, qos_class_of},
-};
+use boss_raft_state::{ApplyVersion, Record, qos_class_of};
 use boss_server_access::error::Refusal;
 
 use super::{AdmissionContext, Report, merge::Manager, phases::PendingOperation};

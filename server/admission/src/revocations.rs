@@ -10,7 +10,7 @@ use boss_proto::{
     object::Resource,
     v1::{Object, ObjectMeta, Revocation, RevocationSpec},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     credentials::revokes_own_credential,
     rbac::{Attributes, service_account_of},

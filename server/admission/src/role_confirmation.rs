@@ -6,10 +6,7 @@ use boss_proto::{
     kind::Kind,
     v1::{PolicyRule, object::Body},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, View, rbac::Attributes},
-};
+use boss_raft_state::{ApplyVersion, Record, View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Refusal};
 
 use super::{AdmissionContext, check_port_access};

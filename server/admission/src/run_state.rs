@@ -10,7 +10,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Pod, Provider},
 };
-use boss_raft::state::{Record, annotations};
+use boss_raft_state::{Record, annotations};
 use boss_server_objects::pods;
 
 use super::{AdmissionContext, Report};

@@ -12,10 +12,7 @@ use boss_proto::{
     references,
     v1::{Namespace, Object, Pod, PodSpec, ResourceList, RuntimeClass},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{View, feasible::ResourceAmounts},
-};
+use boss_raft_state::{ApplyVersion, View, feasible::ResourceAmounts};
 
 use super::{AdmissionContext, checks::Report, policies::PolicyRequest, validate};
 

@@ -2,7 +2,7 @@
 
 use boss_client::proxy::PublicPorts;
 use boss_proto::{annotations, key::Key, kind::Kind, v1::ObjectMeta};
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Refusal};
 
 use super::{AdmissionContext, authorize, check_exec};

@@ -10,7 +10,7 @@ use boss_proto::{
     object::Resource,
     v1::{Object, Secret, object::Body},
 };
-use boss_raft::state::{Record, rbac::Attributes};
+use boss_raft_state::{Record, rbac::Attributes};
 use boss_server_access::error::Refusal;
 use bytes::Bytes;
 use serde_json::Value;

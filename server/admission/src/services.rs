@@ -27,7 +27,7 @@ struct Allocated {
 impl AdmissionContext<'_> {
     /// Returns whether all servers support `enableServiceLinks`.
     pub(super) fn has_service_links(&self) -> bool {
-        self.view.apply_version() >= boss_raft::ApplyVersion::WITH_DISRUPTION_BUDGETS
+        self.view.apply_version() >= boss_raft_state::ApplyVersion::WITH_DISRUPTION_BUDGETS
     }
 
     /// Allocates the address and node ports that the manifest omits, keeping those that the Service

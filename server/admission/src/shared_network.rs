@@ -9,7 +9,7 @@ use boss_proto::{
     shared_network, sysctls,
     v1::{Network, Pod, PodSpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::{auth::Role, error::Refusal};
 use boss_server_objects::network_policy::has_own_network;
 

@@ -14,10 +14,7 @@ use boss_proto::{
     storage_snapshots::mounted_by,
     v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, rbac::Attributes},
-};
+use boss_raft_state::{ApplyVersion, Record, rbac::Attributes};
 use boss_server_access::error::Refusal;
 use boss_server_objects::{
     snapshots::Placement,

@@ -7,7 +7,7 @@ use boss_proto::{
     kind::Kind,
     v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
 };
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 
 use super::{AdmissionContext, checks::Report};
 

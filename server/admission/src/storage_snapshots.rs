@@ -8,7 +8,7 @@ use boss_proto::{
     storage_snapshots::{API_GROUP, Location},
     v1::{PersistentVolumeClaim, StorageSnapshot, StorageSnapshotSpec},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 
 use super::{AdmissionContext, Report, check_exec};

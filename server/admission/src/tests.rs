@@ -40,10 +40,7 @@ use std::sync::LazyLock;
 
 use boss_base::sealing::KeyRing;
 use boss_proto::{defaults, manifest, object::Resource, raft::v1::Command};
-use boss_raft::{
-    ApplyVersion,
-    state::{Outcome, Position, State, apply},
-};
+use boss_raft_state::{ApplyVersion, Outcome, Position, State, apply};
 use boss_server_access::auth::{AUTHENTICATED_GROUP, NODES_GROUP, Role};
 
 use super::*;

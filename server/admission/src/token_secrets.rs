@@ -2,7 +2,7 @@
 //! from before an upgrade, whose author was never checked, gets none.
 
 use boss_proto::{key::Key, kind::Kind, v1::Secret};
-use boss_raft::{ApplyVersion, state::rbac::Attributes};
+use boss_raft_state::{ApplyVersion, rbac::Attributes};
 
 use super::AdmissionContext;
 

@@ -13,7 +13,7 @@ use boss_proto::{
         txn_operation::Operation as Inner,
     },
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 
 use super::{

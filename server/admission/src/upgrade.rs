@@ -9,7 +9,7 @@ use boss_proto::{
     references, released, size, sysctls,
     v1::{DaemonSet, Object, ResourceQuota, Secret, object::Body, txn_operation::Operation},
 };
-use boss_raft::{ApplyVersion, state::quota::QuotaResource};
+use boss_raft_state::{ApplyVersion, quota::QuotaResource};
 use boss_server_access::{auth::Identity, error::Refusal};
 
 use super::{AdmissionContext, Write};
@@ -183,7 +183,7 @@ fn newer_quota_keys(version: ApplyVersion, object: &Object) -> impl Iterator<Ite
     keys.filter(move |key| {
         key.parse().is_ok_and(|resource: QuotaResource| !resource.is_enforced_at(version))
             || (version < ApplyVersion::WITH_EXTENSIONS
-                && boss_raft::state::quota::custom_resource(key).is_some())
+                && boss_raft_state::quota::custom_resource(key).is_some())
             || (version < ApplyVersion::WITH_ADMISSION_POLICIES
                 && boss_proto::extended_resources::from_quota_key(key).is_some())
     })

@@ -20,7 +20,7 @@ use boss_proto::{
     key::Key,
     v1::{Object, ObjectMeta},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Refusal};
 use serde_json::{Value, json};
 

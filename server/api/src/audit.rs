@@ -8,7 +8,7 @@ use boss_proto::{
     ids::ServerId,
     v1::{ReadAuditRequest, ReadAuditResponse, audit_server},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::{
     audit::{Audit, Query, READERS_MAX, Records},
     auth::Identity,

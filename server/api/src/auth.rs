@@ -10,7 +10,7 @@ use boss_proto::{
         ListRightsResponse, ObjectKey, WhoAmIRequest, WhoAmIResponse, auth_server::Auth,
     },
 };
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     rbac::{Attributes, GrantedRule},
 };

@@ -13,7 +13,8 @@ use boss_proto::{
     v1::{self, builds_server::Builds, txn_operation, txn_result},
     wire::Wire,
 };
-use boss_raft::{Handle, state::Digest};
+use boss_raft::Handle;
+use boss_raft_state::Digest;
 use boss_server_access::{audit::Subject, auth::Identity, error::Error};
 use boss_server_admission::{DEFAULT_NAMESPACE, Write};
 use boss_server_objects::builds::{CREDENTIALS_SUFFIX, DOCKER_CONFIG_KEY, SECRETS_SUFFIX};

@@ -8,7 +8,8 @@ use boss_proto::v1::{
     RevokeCertificatesRequest, RevokeCertificatesResponse, SetTrustRequest, TrustRequest,
     TrustResponse, certificates_server::Certificates, node_join_server::NodeJoin,
 };
-use boss_raft::{Handle, state::rbac::Attributes};
+use boss_raft::Handle;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::{audit::Subject, auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_membership::{LeaderRpc, Members};

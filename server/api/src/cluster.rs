@@ -15,10 +15,8 @@ use boss_proto::{
         save_snapshot_response::Part,
     },
 };
-use boss_raft::{
-    Handle, Member, Role, SnapshotError,
-    state::{View, rbac::Attributes},
-};
+use boss_raft::{Handle, Member, Role, SnapshotError};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{
     auth::Identity,
     error::{Error, read, write},

@@ -20,7 +20,7 @@ use boss_proto::{
     selector::Selector,
     v1::{self, LifecycleEvent, SandboxRecord, history_server::History},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{
     audit::Subject,
     auth::Identity,

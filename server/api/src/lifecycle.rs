@@ -6,7 +6,7 @@ use boss_proto::{
     lifecycle::EventType,
     v1::{ListLifecycleEventsRequest, lifecycle_events_server::LifecycleEvents},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_registry::{

@@ -1,7 +1,7 @@
 //! The table of what each method requires of its caller. A method that is not listed is rejected as
 //! unimplemented.
 
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_admission as admission;
 use boss_server_membership::CLUSTER_HASHES_PATH;

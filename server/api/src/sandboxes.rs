@@ -19,13 +19,11 @@ use boss_proto::{
     lifetime,
     v1::{self, RequestId, sandboxes_server::Sandboxes},
 };
-use boss_raft::{
-    Handle, WatchError, WatchFilter,
-    state::{
-        Digest, Rejection, View,
-        rbac::Attributes,
-        requests::{Effect, RequestKey, RequestLookup},
-    },
+use boss_raft::{Handle, WatchError};
+use boss_raft_state::{
+    Digest, Rejection, View, WatchFilter,
+    rbac::Attributes,
+    requests::{Effect, RequestKey, RequestLookup},
 };
 use boss_server_access::{
     audit::Subject,
@@ -209,7 +207,7 @@ impl SandboxCall<'_> {
     /// Fails unless all servers support hibernation. Unlike admission's refusal, the error is not
     /// retried, so that callers can fall back at once.
     fn check_hibernation_support(&self, field: &str) -> Result<(), Error> {
-        if self.view().apply_version() >= boss_raft::ApplyVersion::WITH_HIBERNATION {
+        if self.view().apply_version() >= boss_raft_state::ApplyVersion::WITH_HIBERNATION {
             return Ok(());
         }
         Err(Error::invalid(field, "needs apply version 13", "upgrade every server"))
@@ -217,7 +215,7 @@ impl SandboxCall<'_> {
 
     /// Whether all servers read a request for a move or a rollback from the pod's spec.
     fn has_request_fields(&self) -> bool {
-        self.view().apply_version() >= boss_raft::ApplyVersion::WITH_REQUEST_FIELDS
+        self.view().apply_version() >= boss_raft_state::ApplyVersion::WITH_REQUEST_FIELDS
     }
 
     fn not_found(&self) -> Error {

@@ -25,7 +25,7 @@ use boss_proto::{
     },
     wire::Wire,
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Rejection, View,
     credentials::{Target, lineage, revokes_own_credential},
     rbac::{Attributes, service_account_of, service_account_username},

@@ -13,7 +13,7 @@ use boss_proto::{
     },
     wire::Wire,
 };
-use boss_raft::state::{Digest, Record, View};
+use boss_raft_state::{Digest, Record, View};
 use boss_server_access::{auth::Identity, error::Refusal, sealing::Sealer};
 use boss_server_admission::{
     self as admission, LeaderInputs, Policies,

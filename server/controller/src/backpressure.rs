@@ -10,7 +10,7 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::ids::{NodeName, Uid};
-use boss_raft::state::{Event, EventKind};
+use boss_raft_state::{Event, EventKind};
 
 /// The minimum cluster size for backpressure. A smaller cluster cannot send enough status reports
 /// to overload the leader.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::v1::Pod;
-use boss_raft::state::{Outcome, Record, Rejection, View};
+use boss_raft_state::{Outcome, Record, Rejection, View};
 use boss_server_objects::pods::is_active;
 use boss_server_registry::leader::{Error, Leader, Write};
 

@@ -17,7 +17,7 @@ pub trait Controller: Send + 'static {
     const NAME: &'static str;
 
     /// Whether the controller itself shows users the writes that apply has rejected. Otherwise each
-    /// becomes a [failure](super::failures) of the object that it was for.
+    /// becomes a [failure](crate::Failures) of the object that it was for.
     const REPORTS_REJECTIONS: bool = false;
 
     /// Reconciles once. May be cancelled at any await point when leadership is lost.

@@ -17,7 +17,7 @@ use boss_proto::{
     object::Resource,
     v1::{Event, ObjectMeta, ObjectReference},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_admission::{DEFAULT_NAMESPACE, events::is_reserved};
 use boss_server_objects::fnv1a;
 use boss_server_registry::leader::{Error, Leader, Write};

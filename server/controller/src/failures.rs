@@ -16,7 +16,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Condition, Object, object::Body},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 use boss_server_admission::events::is_reserved;
 use boss_server_objects::scan::scan;
 use boss_server_registry::leader::{Error, FailureReporter, Leader, Write};

@@ -8,10 +8,8 @@ use boss_proto::{
     kind::Kind,
     v1::{Condition, Node},
 };
-use boss_raft::{
-    WatchError, Watcher,
-    state::{Event, EventKind},
-};
+use boss_raft::{WatchError, Watcher};
+use boss_raft_state::{Event, EventKind};
 use boss_server_objects::nodes::is_short_of_addresses;
 use boss_server_registry::leader::Leader;
 

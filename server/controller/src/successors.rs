@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_registry::leader::Write;
 
 /// If `write` recreates the pod, returns the writes that add its successor as an owner of its

@@ -14,7 +14,7 @@ use boss_proto::{
     object::Resource,
     v1::{ApiService, ConfigMap, ObjectMeta, Secret},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::sealing::Sealer;
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,

@@ -13,10 +13,7 @@ use boss_proto::{
         RoleRef, RuntimeClass, Subject,
     },
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Outcome, Rejection, View},
-};
+use boss_raft_state::{ApplyVersion, Outcome, Rejection, View};
 use boss_server_admission::{DEFAULT_NAMESPACE, priority::BUILT_IN, runtime};
 use boss_server_controller::{
     Changes, Controller, Error, Leader, NextRun, Write, events::Recorder,

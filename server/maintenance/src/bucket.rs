@@ -8,7 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind};
-use boss_raft::{Handle, state::View};
+use boss_raft::Handle;
+use boss_raft_state::View;
 use boss_server_access::sealing;
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, NextRun,

@@ -11,7 +11,7 @@ use boss_proto::{
     selector::Selector,
     v1::{ObjectMeta, Secret},
 };
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft_state::{Event, EventKind, Record, View};
 use boss_server_access::sealing::Sealer;
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 use boss_server_objects::scan::scan;

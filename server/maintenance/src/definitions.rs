@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_proto::kind::Kind;
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 
 /// The maximum number of deletes in a round, so that other writes can interleave.

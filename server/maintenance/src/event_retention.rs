@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::Event};
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Controller, Error, Leader, NextRun, Write, was_written};
 
 /// How long an event is kept.

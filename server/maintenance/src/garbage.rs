@@ -17,7 +17,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Object, ObjectReference, OwnerReference},
 };
-use boss_raft::state::{Event, EventKind, Record, View, finalizers};
+use boss_raft_state::{Event, EventKind, Record, View, finalizers};
 use boss_server_controller::{
     Controller, Error, Leader, NextRun, Write,
     backpressure::Backpressure,

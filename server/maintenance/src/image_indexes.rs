@@ -16,7 +16,7 @@ use boss_proto::{
     kind::Kind,
     v1::{self, ImageIndexSpec, image_content_call::Body},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
 };

@@ -12,10 +12,7 @@ use boss_proto::{
     object::Resource,
     v1::{self, Object, ObjectMeta, ResourceQuota, Service},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Event, View},
-};
+use boss_raft_state::{ApplyVersion, Event, View};
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write};
 use boss_server_registry::reads::is_api_address_taken;
 

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{ids::Revision, key::Key, kind::Kind, object::Resource, v1::Lease};
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 
 /// Deletes expired leases.

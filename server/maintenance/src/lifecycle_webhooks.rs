@@ -12,7 +12,7 @@ use boss_proto::{
     object::Resource,
     v1::{LifecycleWebhook, LifecycleWebhookStatus},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 use boss_server_registry::lifecycle::Dispatcher;
 use tokio::sync::watch;

@@ -8,10 +8,7 @@ use boss_proto::{
     object::Resource,
     v1::{Namespace, object::Body},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, View},
-};
+use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_controller::{
     Changes, Controller, Error, Leader, NextRun, Write, backpressure::Backpressure, conditions,
     round_robin::round_robin, was_written,

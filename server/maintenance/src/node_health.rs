@@ -17,7 +17,7 @@ use boss_proto::{
     kind::Kind,
     v1::{Condition, Node},
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_controller::{
     Controller, Error, Leader, NextRun, Write,
     conditions::{self, DesiredCondition},

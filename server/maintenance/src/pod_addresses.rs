@@ -9,10 +9,7 @@ use boss_proto::{
     prefix::{BITS_OF_NODE, PODS, Prefix, RANGES_PER_NODE_MAX},
     v1::Node,
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Outcome, Rejection, View},
-};
+use boss_raft_state::{ApplyVersion, Outcome, Rejection, View};
 use boss_server_controller::{
     Changes, Controller, Error, Leader, NextRun, Write,
     node_changes::{self, NodeChanges},

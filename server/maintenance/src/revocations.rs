@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::Revocation};
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_admission::REVOCATION_MARGIN;
 use boss_server_controller::{Controller, Error, Leader, NextRun, Write, was_written};
 
@@ -56,7 +56,7 @@ fn expired(view: &View, now: u64) -> Vec<Arc<Record>> {
 #[cfg(test)]
 mod tests {
     use boss_proto::v1::{ObjectMeta, RevocationSpec};
-    use boss_raft::state::credentials::Target;
+    use boss_raft_state::credentials::Target;
     use boss_server_fixtures::registry_with;
     use pbjson_types::Timestamp;
 

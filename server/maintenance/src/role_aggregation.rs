@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use boss_proto::{kind::Kind, limits::OBJECT_BYTES_MAX, object::Resource, v1::ClusterRole};
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, View},
-};
+use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 use prost::Message;
 

@@ -13,10 +13,7 @@ use boss_proto::{
     selector::Selector,
     v1::{ConfigMap, ObjectMeta, ResourceQuota},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Event, EventKind, Record, View},
-};
+use boss_raft_state::{ApplyVersion, Event, EventKind, Record, View};
 use boss_server_admission::KUBERNETES_NAMESPACES;
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 use boss_server_objects::scan::scan;

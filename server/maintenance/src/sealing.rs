@@ -13,10 +13,8 @@ use boss_proto::{
     object::Resource,
     v1::{Object, ObjectMeta, Sealed, SealingKey, SealingKeySpec, SigningKey, object::Body},
 };
-use boss_raft::{
-    Handle,
-    state::{Record, View},
-};
+use boss_raft::Handle;
+use boss_raft_state::{Record, View};
 use boss_server_access::sealing::{
     self, ACTIVE, RETIRED, RETIRING, Sealer, WAITING, keys_in_phase,
 };

@@ -12,7 +12,7 @@ use boss_proto::{
     object::Resource,
     v1::{ObjectMeta, SigningKey, SigningKeySpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::sealing::{Sealer, active_key};
 use boss_server_controller::{Changes, Controller, Error, Leader, NextRun, Write, was_written};
 use boss_server_objects::timestamp_at;

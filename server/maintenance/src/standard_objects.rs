@@ -12,10 +12,7 @@ use boss_proto::{
         RoleBinding,
     },
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, View},
-};
+use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_admission::{KUBERNETES_NAMESPACES, role_confirmation::CONFIRMED};
 use boss_server_controller::{
     Write,

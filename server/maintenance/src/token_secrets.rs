@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind, limits::TOKEN_LIFETIME_MAX, object::Resource, v1::Secret};
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft_state::{Event, EventKind, Record, View};
 use boss_server_access::{
     auth::{Authenticator, service_account_uid},
     sealing::Sealer,

@@ -8,7 +8,7 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, v1::UsageBatch};
-use boss_raft::state::{ApplyVersion, Outcome, View};
+use boss_raft_state::{ApplyVersion, Outcome, View};
 use boss_server_controller::{Controller, Error, Leader, NextRun};
 use boss_server_objects::{nodes::is_ready, scan::scan};
 use boss_server_registry::accounting::{

@@ -13,7 +13,7 @@ use boss_proto::{
     raft::v1::{Create, Update, operation::Action},
     v1::{AuditHead, AuditHeadSpec, AuditState, Object, ObjectMeta, Preconditions, ServerStatus},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use pbjson_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 

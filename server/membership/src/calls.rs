@@ -10,7 +10,7 @@ use boss_proto::{
     peer::v1::{ForwardedOutcome, ForwardedWrite, forwarded_outcome::Result as Forwarded},
     v1::{CreateJoinTokenRequest, RevocationSpec, RevokeCertificatesRequest},
 };
-use boss_raft::state::{credentials::Target, rbac::Attributes};
+use boss_raft_state::{credentials::Target, rbac::Attributes};
 use boss_server_access::{
     auth::{self, Identity},
     error::{Error, status, write},

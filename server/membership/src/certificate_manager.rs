@@ -11,7 +11,7 @@ use boss_base::{
     tls::{self, Files, PeerCertificate, renewal},
 };
 use boss_proto::{api_service, peer::v1::RenewServerRequest, v1::ControlPlaneSpec};
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 use boss_server_access::error;
 
 use super::{Members, SigningRequest};

@@ -23,7 +23,7 @@ use boss_proto::{
         RevokeCertificatesResponse,
     },
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::{
     auth::Identity,
     error::{Error, write},

@@ -13,7 +13,7 @@ use boss_proto::{
     raft::v1::{Operation, Txn, operation::Action},
     v1::{CertificateSigningRequestSpec, ControlPlane, ControlPlaneSpec, JoinNodeRequest},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::error::{Error, write};
 use tokio::sync::oneshot;
 

@@ -8,7 +8,7 @@ use boss_proto::{
     raft::v1::{Caller, Operation, Txn},
     v1::{Compare, compare::Condition},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     rbac::{Attributes, SERVERS_GROUP},
 };
@@ -64,7 +64,7 @@ mod tests {
         raft::v1::{Command, Create, Delete, operation::Action},
         v1::{Namespace, Object, ObjectMeta, Revocation, RevocationSpec},
     };
-    use boss_raft::state::{Outcome, Position, Rejection, apply, credentials::Target};
+    use boss_raft_state::{Outcome, Position, Rejection, apply, credentials::Target};
     use boss_server_access::error::Refusal;
     use boss_server_fixtures::registry_of;
 

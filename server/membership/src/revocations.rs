@@ -11,7 +11,7 @@ use boss_proto::{
     raft::v1::Operation,
     v1::{ObjectMeta, Revocation, RevocationSpec, RevokeResponse},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     credentials::{Target, lineage},
 };

@@ -14,12 +14,10 @@ use boss_proto::{
         ServerStatus, SetTrustRequest, TrustResponse,
     },
 };
-use boss_raft::{
-    Member,
-    state::{
-        View,
-        credentials::{PresentedCredential, Target, lineage},
-    },
+use boss_raft::Member;
+use boss_raft_state::{
+    View,
+    credentials::{PresentedCredential, Target, lineage},
 };
 use boss_server_access::{
     auth::{Identity, Role},

@@ -7,7 +7,7 @@ use boss_proto::{
     raft::v1::{Caller, Create, Operation, Update, operation::Action},
     v1::{ControlPlane, ControlPlaneSpec, ObjectMeta, Preconditions},
 };
-use boss_raft::state::{Outcome, Rejection, View, rbac::SERVERS_GROUP};
+use boss_raft_state::{Outcome, Rejection, View, rbac::SERVERS_GROUP};
 use boss_server_access::error::{Error, write};
 use boss_server_registry::writes;
 

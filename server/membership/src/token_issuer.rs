@@ -18,7 +18,7 @@ use boss_proto::{
     object::Resource,
     v1::{CreateTokenResponse, SigningKey, TokenServiceAccount, TokenUser},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     credentials::PresentedCredential,
     rbac::{Attributes, service_account_groups, service_account_username},

@@ -8,7 +8,7 @@ use boss_proto::{
     object::Resource,
     v1::{self, Build, BuildCacheEntry, BuildCacheEntrySpec, ImageTag, PodSnapshot, PodSpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 /// The name of the build controller.
 pub const CONTROLLER: &str = "builds";

@@ -12,7 +12,7 @@ use boss_proto::{
     quantity::Bytes,
     v1::{ImageIndex, ImageIndexSpec, ImageIndexUpdate, IndexedImage, image_index_request::Action},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 /// Returns the key of an image's ImageIndex.
 pub fn key(image: &IndexedImage) -> Key {

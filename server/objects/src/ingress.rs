@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use boss_proto::{kind::Kind, object::Resource, v1::Ingress};
 use boss_proxy::{Limits, Scheme, ingress::ANY_HOST, sandbox::Domain};
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 /// The legacy annotation that names an Ingress's class, superseded by `ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";

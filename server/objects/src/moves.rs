@@ -6,7 +6,7 @@ use boss_proto::{
     pod_restart, references,
     v1::{Pod, PodMove},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use crate::{
     nodes::{find_node, is_ready},

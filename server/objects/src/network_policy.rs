@@ -9,10 +9,7 @@ use boss_proto::{
     intent::NetworkMode,
     v1::{Node, Pod},
 };
-use boss_raft::{
-    WatchFilter,
-    state::{Event, View},
-};
+use boss_raft_state::{Event, View, WatchFilter};
 
 /// Whether the pod has a network of its own, to which policies apply.
 pub fn has_own_network(pod: &Pod) -> bool {

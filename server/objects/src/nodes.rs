@@ -8,7 +8,7 @@ use boss_proto::{
     quantity::Bytes,
     v1::{Node, NodeStatus},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 /// Whether the node's Ready condition is True.
 #[inline]

@@ -6,7 +6,7 @@ use boss_proto::{
     shared_network,
     v1::{Pod, PodSpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 /// Whether the pod requests host devices that its provider cannot expose. A process can access all
 /// devices of its host.

@@ -1,7 +1,7 @@
 //! Keeps long scans of the registry from blocking the threads that serve requests.
 
 use boss_base::tasks::hand_off_if;
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 /// In a registry with fewer objects, no scan takes long enough to justify a thread handoff.
 const SCAN_OBJECTS_MIN: usize = 10_000;

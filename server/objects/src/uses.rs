@@ -17,7 +17,7 @@ use boss_proto::{
     storage_snapshots::mounted_by,
     v1::{self, Pod},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use crate::{
     jobs::finished_condition,

@@ -18,10 +18,8 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{ids::Uid, key::Key, kind::Kind, lifetime};
-use boss_raft::{
-    ApplyVersion, WatchError, Watcher,
-    state::{EventKind, Outcome, Record, Rejection, View},
-};
+use boss_raft::{WatchError, Watcher};
+use boss_raft_state::{ApplyVersion, EventKind, Outcome, Record, Rejection, View};
 use boss_server_access::error::Refusal;
 use boss_server_controller::{
     Admission, Controller, ControllerContext, Error, Failures, Leader, NextRun, Timers, Write,

@@ -12,7 +12,7 @@ use boss_proto::{
     object::Resource,
     v1::{CertificateSigningRequest, NodeGroup, Taint},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun, Write, was_written,
 };

@@ -9,7 +9,7 @@ use boss_proto::{
     raft::v1::{Operation, operation::Action},
     v1::object::Body,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_registry::writes::{Placer, Scheduler, WhenBusy};
 use boss_server_scheduler::{Placement, state::SchedulerState};
 use boss_trace::{Span, TraceContext};

@@ -19,10 +19,8 @@ use boss_proto::{
     raft::v1::Bind,
     v1::Pod,
 };
-use boss_raft::{
-    ApplyVersion, WatchError, Watcher,
-    state::{Event, EventKind, Outcome, Record, Rejection, annotations},
-};
+use boss_raft::{WatchError, Watcher};
+use boss_raft_state::{ApplyVersion, Event, EventKind, Outcome, Record, Rejection, annotations};
 use boss_server_controller::{
     Controller, ControllerContext, Error, Leader, NextRun, Write,
     backpressure::{Backpressure, POLL_INTERVAL},

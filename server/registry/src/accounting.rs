@@ -17,7 +17,7 @@ use boss_proto::{
     object::Resource,
     v1::{UsageCursor, UsageRecord, UsageRecordSpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 const DAY_SECONDS: u64 = 86_400;
 /// The number of whole days before today that keep their hourly totals.

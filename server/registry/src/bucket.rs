@@ -21,7 +21,7 @@ use boss_proto::{
     object::Resource,
     v1::{Secret, ServerStatus},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::sealing::Sealer;
 use boss_server_objects::SYSTEM_NAMESPACE;
 use tokio::sync::Notify;

@@ -14,10 +14,8 @@ use boss_proto::{
     },
     v1::{Object, PodStatus, Preconditions, Propagation, object::Body},
 };
-use boss_raft::{
-    Handle, ProposeError, WatchError, WatchFilter, Watcher,
-    state::{Outcome, Record, Rejection, View, rbac::SERVERS_GROUP},
-};
+use boss_raft::{Handle, ProposeError, WatchError, Watcher};
+use boss_raft_state::{Outcome, Record, Rejection, View, WatchFilter, rbac::SERVERS_GROUP};
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
     future::{BoxFuture, select_all},
@@ -425,7 +423,7 @@ impl Changes {
     }
 
     /// Resolves when a relevant event has occurred, or may have been missed.
-    pub async fn next_matching(&mut self, is_relevant: fn(&boss_raft::state::Event) -> bool) {
+    pub async fn next_matching(&mut self, is_relevant: fn(&boss_raft_state::Event) -> bool) {
         while self
             .next_batch()
             .await
@@ -436,7 +434,7 @@ impl Changes {
     }
 
     /// Returns the next events of one kind, or `None` if some were missed.
-    async fn next_batch(&mut self) -> Option<Vec<std::sync::Arc<boss_raft::state::Event>>> {
+    async fn next_batch(&mut self) -> Option<Vec<std::sync::Arc<boss_raft_state::Event>>> {
         // The first watcher with events wins, so a busy kind must not always be first.
         self.watchers.rotate_left(1);
         let waits = self.watchers.iter_mut().map(|(_, watcher)| watcher.next().boxed());

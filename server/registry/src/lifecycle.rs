@@ -21,7 +21,8 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_proto::{egress::Entry, peer::v1::LifecycleBatch as Batch};
-use boss_raft::{AppliedChanges, Exporter, state::Position};
+use boss_raft::{AppliedChanges, Exporter};
+use boss_raft_state::Position;
 use boss_server_access::error::Error;
 use prost::Message;
 use tokio::sync::{Notify, Semaphore, watch};

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use boss_proxy::{Endpoint, Failure, Socket};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use futures_util::future::BoxFuture;
 
 /// The nodes, as this server reaches them.

@@ -26,10 +26,8 @@ use boss_proto::{
     selector::{BadSelector, Selector},
     v1::{self, Service},
 };
-use boss_raft::{
-    Handle,
-    state::{Record, View, rbac::Attributes},
-};
+use boss_raft::Handle;
+use boss_raft_state::{Record, View, rbac::Attributes};
 use boss_server_access::{
     auth::{
         Authenticator, Identity,

@@ -7,7 +7,7 @@ use std::{
 
 use boss_proto::{ids::Revision, key::Key, object::Resource, v1::Secret};
 use boss_proxy::{BadCertificate, Certificate};
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::sealing::Sealer;
 
 type CacheEntries = HashMap<Key, (Revision, Result<Certificate, BadCertificate>)>;

@@ -18,10 +18,8 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_proxy::upstream::HttpClient;
-use boss_raft::{
-    Handle,
-    state::{Digest, View},
-};
+use boss_raft::Handle;
+use boss_raft_state::{Digest, View};
 use boss_server_access::error::Refusal;
 use boss_server_admission::webhooks::{Call, Calls, Conditions, Connect, Response};
 use prost::Message;

@@ -28,10 +28,8 @@ use boss_proto::{
     raft::v1::{Command, Operation},
     v1::{CollectedObject, CreateRequest, DeleteCollectionRequest, DeleteCollectionResponse},
 };
-use boss_raft::{
-    Handle, Leadership, ProposeError,
-    state::{Digest, Outcome, Rejection, View, preview, rbac::Attributes},
-};
+use boss_raft::{Handle, Leadership, ProposeError};
+use boss_raft_state::{Digest, Outcome, Rejection, View, preview, rbac::Attributes};
 use boss_server_access::{
     auth::{Authenticator, Identity},
     error::{Refusal, write::Error},

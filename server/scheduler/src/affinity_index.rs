@@ -11,7 +11,7 @@ use boss_proto::{
     ids::NodeName,
     v1::{LabelSelector, PodAffinityTerm},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{AffinityTarget, matches_pod, required_anti_affinity, selects},
 };

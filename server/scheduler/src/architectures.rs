@@ -9,7 +9,7 @@ use boss_proto::{
     snapshots::{self, requirements},
     v1::{Node, Pod},
 };
-use boss_raft::state::{Record, feasible::Rejected};
+use boss_raft_state::{Record, feasible::Rejected};
 use boss_server_objects::nodes::architecture;
 
 use super::{Cluster, images::needed_by};

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use boss_proto::{ids::NodeName, key::Key};
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{NodeUsage, Rejected, feasible},
     quota::QuotaForecast,

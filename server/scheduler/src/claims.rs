@@ -7,7 +7,7 @@ use std::{
 };
 
 use boss_proto::{ids::NodeName, key::Key, kind::Kind, references};
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::claims::{Claim, ClaimAvailability},
 };

@@ -13,7 +13,7 @@ use boss_proto::{
         UnavailableNodes,
     },
 };
-use boss_raft::state::{View, feasible};
+use boss_raft_state::{View, feasible};
 use boss_server_objects::nodes::is_ready;
 
 /// The maximum number of nodes named in one list.

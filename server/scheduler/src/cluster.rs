@@ -16,7 +16,7 @@ use boss_proto::{
     object::Resource,
     v1::{Node, NodeImage, PodAffinityTerm, PodSnapshot, PodSpec},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     ApplyVersion, Record, View,
     feasible::{
         NodeUsage, ResourceAmounts,

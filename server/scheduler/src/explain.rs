@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use boss_raft::state::feasible::{Rejected, claims::ClaimProblem};
+use boss_raft_state::feasible::{Rejected, claims::ClaimProblem};
 
 use super::NoFit;
 

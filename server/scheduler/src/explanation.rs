@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use boss_proto::{ids::NodeName, kind::Kind};
-use boss_raft::state::{Record, View, feasible::Rejected};
+use boss_raft_state::{Record, View, feasible::Rejected};
 
 use super::{
     Cluster, Evaluator, Fit, NoFit, Preemption, ReadyEstimate, Score,
@@ -60,7 +60,7 @@ pub fn explain(view: &View, pod: &Arc<Record>) -> Explanation {
             ..Explanation::default()
         };
     }
-    if let Err(rejection) = boss_raft::state::quota::QuotaForecast::new(view).check(pod) {
+    if let Err(rejection) = boss_raft_state::quota::QuotaForecast::new(view).check(pod) {
         return Explanation {
             summary: format!("it waits in the queue: {rejection}"),
             remedies: vec!["wait for other pods to end, or raise the quota".to_owned()],

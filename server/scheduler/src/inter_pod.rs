@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use boss_proto::v1::{Node, PodAffinity, PodAffinityTerm, PodSpec, TopologySpreadConstraint};
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{Rejected, is_eligible, topology_domain},
 };

@@ -40,7 +40,7 @@ use boss_proto::{
     scheduling::SchedulerProfile,
     v1::{NodeStatus, PodSpec, Provider},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{
         HOSTNAME_LABEL, Rejected,

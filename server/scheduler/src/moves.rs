@@ -10,7 +10,7 @@ use boss_proto::{
     snapshots::{self, requirements},
     v1::{Node, Pod, PodSpec, Provider},
 };
-use boss_raft::state::{Record, feasible::Rejected};
+use boss_raft_state::{Record, feasible::Rejected};
 
 use super::{Cluster, Evaluator, NoFit, inter_pod::InterPodConstraints, restore};
 

@@ -19,7 +19,7 @@ use boss_proto::{
     node_groups::normalize,
     v1::{NodeGroupStatus, PodSpec},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{NodeUsage, feasible, is_eligible},
 };

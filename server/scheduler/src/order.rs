@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use boss_proto::{hibernation, snapshots::FORKED_FROM};
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use super::{
     cluster::priority_of,

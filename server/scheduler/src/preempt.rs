@@ -13,7 +13,7 @@ use std::{
 };
 
 use boss_proto::{ids::NodeName, v1::PodSpec};
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{Rejected, ResourceAmounts},
 };

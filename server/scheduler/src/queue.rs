@@ -14,7 +14,7 @@ use boss_proto::{
     v1::{NodeAffinity, PodSpec},
     wire::Wire,
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use super::{
     architectures::Architectures,

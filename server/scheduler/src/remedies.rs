@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{ids::NodeName, intent::Pressure};
-use boss_raft::state::feasible::{REGION_LABEL, Rejected, ResourceAmounts};
+use boss_raft_state::feasible::{REGION_LABEL, Rejected, ResourceAmounts};
 
 use super::{Cluster, NoFit, explain::format_amount};
 

@@ -8,7 +8,7 @@ use boss_proto::{
     scheduling::SchedulerProfile,
     v1::{Node, PodSpec, Provider},
 };
-use boss_raft::state::feasible::{ResourceAmounts, class_for, term_matches, tolerates};
+use boss_raft_state::feasible::{ResourceAmounts, class_for, term_matches, tolerates};
 
 use super::{cluster::Candidate, memory::MemoryForecast, pulls};
 

@@ -3,7 +3,7 @@
 use std::{array, collections::HashMap};
 
 use boss_proto::queue::{GUARANTEED, Guarantee, WEIGHT, Weight};
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{ResourceAmounts, frees_cpu, is_halted},
 };

@@ -13,7 +13,7 @@ use std::{
 use boss_proto::{
     ids::NodeName, key::Key, kind::Kind, limits::COMMAND_OPERATIONS_MAX, snapshots, v1::PodSpec,
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{Rejected, feasible, is_halted},
     quota::QuotaForecast,

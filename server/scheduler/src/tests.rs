@@ -7,7 +7,7 @@ mod scale;
 use std::{cell::Cell, sync::Arc};
 
 use boss_proto::{ids::NodeName, v1::PodSpec};
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::{ResourceAmounts, feasible},
 };

@@ -7,7 +7,7 @@ use boss_proto::{
     ids::NodeName, kind::Kind, object::Resource, queue::GROUP, snapshots::FORKED_FROM,
     v1::NodeGroup,
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{NodeUsage, Rejected, providers_for},
     quota::QuotaForecast,

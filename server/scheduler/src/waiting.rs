@@ -13,7 +13,7 @@ use boss_proto::{
     queue::GUARANTEED,
     v1::{ListQueueRequest, NamespaceQueue, QueueEntry},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{Rejected, feasible},
     quota::QuotaForecast,

@@ -6,7 +6,7 @@ use std::{pin::pin, sync::Arc};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::key::Key;
-use boss_raft::state::{Record, View, rbac::Attributes};
+use boss_raft_state::{Record, View, rbac::Attributes};
 use boss_server_access::{
     auth::{AccessChanges, Identity},
     error::{Error, Refusal},

@@ -13,7 +13,7 @@ use boss_proto::{
     snapshots,
     v1::{self, PodSnapshot, snapshot_call::Body},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use bytes::Bytes;
 use futures_util::{
     StreamExt,

@@ -18,7 +18,7 @@ use boss_proto::{
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_objects::nodes::{self, is_ready};
 use tokio::io::AsyncRead;
 

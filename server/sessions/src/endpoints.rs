@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use boss_client::tunnel::{self, Refusal};
 use boss_proto::{ids::NodeName, key::Key, kind::Kind};
 use boss_proxy::{Endpoint, Failure, Socket};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_registry::nodes::Nodes;
 use futures_util::future::BoxFuture;
 

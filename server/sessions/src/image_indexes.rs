@@ -7,7 +7,7 @@ use boss_proto::{
     object::Resource,
     v1::{self, image_content_call::Body, storage_call},
 };
-use boss_raft::{ApplyVersion, state::Outcome};
+use boss_raft_state::{ApplyVersion, Outcome};
 use boss_server_access::error::Error;
 use boss_server_objects::{SYSTEM_NAMESPACE, image_indexes};
 use boss_server_registry::{

@@ -18,7 +18,7 @@ use boss_proto::{
         import_images_request::Body as ImportBody,
     },
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{audit::Subject, auth::Identity, error::Error, sealing::Sealer};
 use boss_server_admission::authorize;
 use boss_server_objects::builds::DOCKER_CONFIG_KEY;

@@ -51,7 +51,8 @@ use boss_proto::{
     ids::{ClusterId, NodeName, ServerId},
     kind::Kind,
 };
-use boss_raft::{Handle, state::View};
+use boss_raft::Handle;
+use boss_raft_state::View;
 use boss_server_access::auth::{AccessChanges, Authenticator};
 use boss_server_registry::{bucket::Storage, reads::Reads, webhooks::Webhooks, writes::Peers};
 use tokio::sync::{Notify, mpsc};

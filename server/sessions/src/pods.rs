@@ -28,7 +28,7 @@ use boss_proto::{
         port_forward_request,
     },
 };
-use boss_raft::state::{Record, View, rbac::Attributes};
+use boss_raft_state::{Record, View, rbac::Attributes};
 use boss_server_access::{
     audit::Subject,
     auth::{AccessChanges, Authenticator, Identity},

@@ -11,7 +11,7 @@ use boss_proto::{
     streams::{Profile, Purpose},
     v1::{CollectProfileRequest, ProfileChunk, profiles_server::Profiles},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::{
     audit::Subject,
     auth::Identity,

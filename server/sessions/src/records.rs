@@ -11,7 +11,7 @@ use boss_proto::{
     streams::Purpose,
     v1,
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_objects::{fnv1a, nodes::is_ready};
 use futures_util::{
     StreamExt,

@@ -16,7 +16,7 @@ use boss_proto::{
     snapshots::{self, TUNNEL_PATH},
     v1::{self, pod_snapshots_server::PodSnapshots, snapshot_call::Body},
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{audit::Subject, auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_objects::nodes::is_ready;

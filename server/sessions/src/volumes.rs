@@ -15,7 +15,7 @@ use boss_proto::{
         volumes_server::Volumes, volumes_start::Body as StartBody,
     },
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{audit::Subject, auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_registry::reads::{Consistency, Reads};

@@ -15,9 +15,9 @@ use boss_proto::{
     raft::v1::{Caller, Operation, Update, operation::Action},
     v1::{Pod, PodMove, Preconditions},
 };
-use boss_raft::{
-    WatchError, WatchFilter,
-    state::{Outcome, Record, Rejection, View, feasible, rbac::SERVERS_GROUP},
+use boss_raft::WatchError;
+use boss_raft_state::{
+    Outcome, Record, Rejection, View, WatchFilter, feasible, rbac::SERVERS_GROUP,
 };
 use boss_server_access::error::Error;
 use boss_server_objects::{derived_pod, moves};

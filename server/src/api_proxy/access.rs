@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use boss_gateway::kubernetes::proxy::{Aggregated, Target};
 use boss_proto::v1::WhoAmIResponse;
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     rbac::{Attributes, service_account_of},
 };

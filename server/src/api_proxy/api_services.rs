@@ -10,7 +10,7 @@ use boss_proto::{
     object::Resource,
     v1::{ApiService, ApiServiceSpec, Secret},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_objects::api_services::{certificate_key, delegated};
 use http::{HeaderMap, HeaderValue};
 

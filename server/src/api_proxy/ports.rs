@@ -7,7 +7,7 @@ use boss_proto::{
     v1::{Pod, Service, ServiceBackendPort},
 };
 use boss_proxy::{Protocol, ingress::Backend};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_objects::ingress::endpoints;
 use http::StatusCode;
 

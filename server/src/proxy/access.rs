@@ -9,7 +9,7 @@ use boss_proxy::{
     Failure,
     sandbox::{Request, Source},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{
     auth::{Authenticator, Identity},
     error::Refusal,

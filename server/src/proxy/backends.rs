@@ -12,7 +12,7 @@ use boss_proto::{
     v1::{Pod, PodSpec, Service, ServiceBackendPort},
 };
 use boss_proxy::{Endpoint, Failure, Protocol, ingress::Backend, sandbox::Request};
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_objects::ingress::endpoints;
 
 use super::access::Caller;

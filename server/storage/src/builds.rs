@@ -19,7 +19,7 @@ mod step;
 use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{builds::Phase, kind::Kind, object::Resource, v1::Build};
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_controller::{Changes, Controller, ControllerContext, Error, NextRun};
 use boss_server_objects::builds;
 use futures_util::{

@@ -14,7 +14,7 @@ use boss_proto::{
     storage_snapshots::Location,
     v1::{ObjectMeta, StorageSnapshot, StorageSnapshotSpec},
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,
     events::{EventType, NewEvent, Recorder, reference},
@@ -130,7 +130,7 @@ impl Controller for ClaimSnapshots {
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
-        if view.apply_version() < boss_raft::ApplyVersion::WITH_HIBERNATION {
+        if view.apply_version() < boss_raft_state::ApplyVersion::WITH_HIBERNATION {
             return Ok(NextRun::OnChange);
         }
         let now_ms = self.clock.unix_millis();

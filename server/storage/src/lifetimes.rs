@@ -21,10 +21,8 @@ use boss_proto::{
     storage_snapshots,
     v1::{Pod, PodSnapshot, PodStatus},
 };
-use boss_raft::{
-    WatchError, Watcher,
-    state::{EventKind, Outcome, Record, View},
-};
+use boss_raft::{WatchError, Watcher};
+use boss_raft_state::{EventKind, Outcome, Record, View};
 use boss_server_access::error::Refusal;
 use boss_server_controller::{
     Admission, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,

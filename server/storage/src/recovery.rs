@@ -19,7 +19,7 @@ use boss_proto::{
     recovery::{AWAITS_RECOVERY, InventoryItem, PodRecord, Upload, VolumeRecord, awaits_recovery},
     v1::{Object, ObjectReference},
 };
-use boss_raft::state::{Outcome, Record, View};
+use boss_raft_state::{Outcome, Record, View};
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
     events::{EventType, NewEvent, Recorder, reference},

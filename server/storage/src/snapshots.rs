@@ -25,7 +25,7 @@ use boss_proto::{
     storage_snapshots::{VERIFY, is_bucket_failure},
     v1::{Object, PodSnapshot},
 };
-use boss_raft::state::{Record, View, feasible::is_cordoned};
+use boss_raft_state::{Record, View, feasible::is_cordoned};
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,
     events::Recorder,

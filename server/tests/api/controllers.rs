@@ -15,10 +15,8 @@ use boss_proto::{
     raft::v1::{Caller, Create, Delete, Operation, UpdateStatus, operation::Action},
     v1::{self, Condition, Object, ObjectMeta},
 };
-use boss_raft::{
-    DialError, Handle, Member, PeerDialer,
-    state::{EventKind, Outcome, Record, rbac::SERVERS_GROUP},
-};
+use boss_raft::{DialError, Handle, Member, PeerDialer};
+use boss_raft_state::{EventKind, Outcome, Record, rbac::SERVERS_GROUP};
 use boss_server::controllers;
 use boss_server_access::sealing::Sealer;
 use boss_server_controller::ManagerDeps;

@@ -10,7 +10,7 @@ use boss_proto::{
         object::Body, streamed_result::Outcome, streamed_write::Operation,
     },
 };
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tonic::Code;
 

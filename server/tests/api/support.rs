@@ -144,7 +144,7 @@ impl Cluster {
         let binding = if self
             .configs
             .iter()
-            .all(|config| config.apply_version_max == boss_raft::ApplyVersion::NEWEST)
+            .all(|config| config.apply_version_max == boss_raft_state::ApplyVersion::NEWEST)
         {
             key("ConfigMap", "kube-system", "kube-root-ca.crt")
         } else {
@@ -382,7 +382,7 @@ fn config(
         bucket: None,
         profile: ElectionProfile::Standard,
         reads: boss_raft::ReadMode::default(),
-        apply_version_max: boss_raft::ApplyVersion::NEWEST,
+        apply_version_max: boss_raft_state::ApplyVersion::NEWEST,
         audit: audit::Settings::in_dir(server_dir.join("audit")),
         log: boss_server::config::LogLimits::default(),
         store: boss_raft::config::Store::default(),

@@ -16,10 +16,7 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{ids::NodeName, key::Key, kind::Kind};
-use boss_raft::{
-    ApplyVersion,
-    state::{Outcome, Record},
-};
+use boss_raft_state::{ApplyVersion, Outcome, Record};
 use boss_server_access::error::Refusal;
 use boss_server_controller::{
     Admission, Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,

@@ -1,7 +1,7 @@
 //! Commits the writes of workload controllers. A new pod that fits on a node is bound in the same
 //! entry that creates it, as for pods created by users.
 
-use boss_raft::state::{Outcome, View};
+use boss_raft_state::{Outcome, View};
 use boss_server_controller::{Error, Leader, Write};
 use boss_server_registry::writes::Placer;
 

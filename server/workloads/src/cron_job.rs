@@ -10,7 +10,7 @@ use boss_proto::{
     object::Resource,
     v1::{CronJob, CronJobSpec, CronJobStatus, Job, ObjectMeta},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 use boss_server_controller::{conditions::timestamp, events::reference};
 use boss_server_objects::{
     jobs::{COMPLETE, finished_condition},

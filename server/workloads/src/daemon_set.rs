@@ -14,12 +14,9 @@ use boss_proto::{
     percent::Count,
     v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus, Node, PodSpec, PodTemplateSpec, Toleration},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{
-        Event, EventKind, Record, View,
-        feasible::{self, NodeUsage, Rejected, UNSCHEDULABLE_TAINT},
-    },
+use boss_raft_state::{
+    ApplyVersion, Event, EventKind, Record, View,
+    feasible::{self, NodeUsage, Rejected, UNSCHEDULABLE_TAINT},
 };
 use boss_server_objects::pods::is_active;
 

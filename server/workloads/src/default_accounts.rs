@@ -6,10 +6,7 @@ use boss_proto::{
     references::DEFAULT_SERVICE_ACCOUNT,
     v1::{ObjectMeta, ServiceAccount},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Event, Record, View},
-};
+use boss_raft_state::{ApplyVersion, Event, Record, View};
 
 use super::{
     plan::{Plan, PlanInput},

@@ -14,7 +14,7 @@ use boss_proto::{
         ReplicaSetSpec,
     },
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use self::rollout::{Rollout, Size};
 use super::{

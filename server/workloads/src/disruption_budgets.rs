@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::PodDisruptionBudget};
-use boss_raft::state::{Record, View, disruption::BudgetHealth};
+use boss_raft_state::{Record, View, disruption::BudgetHealth};
 use boss_server_controller::{
     Changes, Controller, Error, Leader, NextRun, Write,
     conditions::{self, DesiredCondition},

@@ -13,10 +13,7 @@ use boss_proto::{
     snapshots::DETACHED,
     v1::{EndpointConditions, Object, ObjectReference, Service, ServiceSpec, SliceEndpoint},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Event, Record, View},
-};
+use boss_raft_state::{ApplyVersion, Event, Record, View};
 
 use self::objects::{Groups, OVER_CAPACITY};
 use super::{

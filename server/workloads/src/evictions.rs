@@ -11,7 +11,7 @@ use boss_proto::{
     lifetime::unix_ms as millis,
     v1::{Node, Pod, PodSpec, Taint, Toleration},
 };
-use boss_raft::state::{Record, View, feasible};
+use boss_raft_state::{Record, View, feasible};
 use boss_server_controller::{
     Controller, Error, Leader, NextRun, disruption,
     events::{EventType, NewEvent, Recorder, reference},

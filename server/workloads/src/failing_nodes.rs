@@ -19,7 +19,7 @@ use boss_proto::{
     selector::Selector,
     v1::{Node, Pod, PodSpec, Taint},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View, feasible,
     summary::{is_ready, ready_since_ms},
 };

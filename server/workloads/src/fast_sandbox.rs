@@ -14,7 +14,7 @@ use boss_proto::{
     selector::Selector,
     v1::{Condition, Object, OwnerReference},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::conditions::{self, DesiredCondition};
 use serde_json::{Value, json};
 

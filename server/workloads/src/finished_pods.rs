@@ -7,10 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind};
-use boss_raft::{
-    WatchError, Watcher,
-    state::{Event, EventKind, Record},
-};
+use boss_raft::{WatchError, Watcher};
+use boss_raft_state::{Event, EventKind, Record};
 use boss_server_controller::{Controller, Error, Leader, NextRun, Timers, Write, was_written};
 use boss_server_objects::scan::scan;
 

@@ -13,7 +13,8 @@ use boss_proto::{
     v1::{Condition, Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus},
 };
 use boss_proxy::ingress::{Claims, claim_hosts};
-use boss_raft::{ApplyVersion, Handle};
+use boss_raft::Handle;
+use boss_raft_state::ApplyVersion;
 use boss_server_access::sealing::Sealer;
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,

@@ -15,7 +15,7 @@ use boss_proto::{
     object::Resource,
     v1::{Job, JobSpec, JobStatus},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 use boss_server_controller::conditions::{self, DesiredCondition, timestamp};
 use boss_server_objects::{
     jobs::{COMPLETE, FAILED, finished_condition},

@@ -12,7 +12,7 @@ use boss_proto::{
     kind::Kind,
     v1::Pod,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{
     Controller, Error, Leader, NextRun, Write, conditions, disruption,
     events::{EventType, NewEvent, Recorder, reference},

@@ -7,7 +7,7 @@ use boss_proto::{
     object::Resource,
     v1::{NetworkPolicy, NetworkPolicySpec},
 };
-use boss_raft::state::{Event, EventKind, Record, View, feasible::selects};
+use boss_raft_state::{Event, EventKind, Record, View, feasible::selects};
 use boss_server_controller::conditions::{self, DesiredCondition};
 use boss_server_objects::network_policy::{has_own_network, ignores_policies};
 

@@ -10,7 +10,7 @@ use boss_proto::{
     snapshots::DETACHED,
     v1::{self, Object},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use super::{
     job::JOB_UID,

@@ -7,7 +7,7 @@ use boss_proto::{
     kind::Kind,
     v1::{ClaimRequest, Object},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 /// The input of a plan.
 #[derive(Clone, Copy)]

@@ -10,7 +10,7 @@ use boss_proto::{
     v1::{ObjectMeta, OwnerReference, Pod, PodTemplateSpec},
     wire::Wire,
 };
-use boss_raft::state::{Digest, Record};
+use boss_raft_state::{Digest, Record};
 
 /// The minimum ready time of a pod without a readiness probe. Most broken programs exit sooner.
 const UNPROBED_MIN_READY_SECONDS: u32 = 2;

@@ -11,7 +11,7 @@ use boss_proto::{
     references,
     v1::{Node, PodSpec, SandboxPool},
 };
-use boss_raft::state::{Record, View, feasible};
+use boss_raft_state::{Record, View, feasible};
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun,
     events::{EventType, NewEvent, Recorder, reference},

@@ -8,10 +8,8 @@ use std::{collections::BTreeMap, marker::PhantomData, sync::Arc, time::Duration}
 
 use boss_base::{clock::Clock, metric_definitions::server as metric};
 use boss_proto::{key::Key, kind::Kind};
-use boss_raft::{
-    WatchError, Watcher,
-    state::{Event, EventKind, Outcome, Record, Rejection, View},
-};
+use boss_raft::{WatchError, Watcher};
+use boss_raft_state::{Event, EventKind, Outcome, Record, Rejection, View};
 use boss_server_access::error::Refusal;
 use boss_server_controller::{
     Admission, Controller, ControllerContext, Error, Failures, Leader, NextRun, Write,

@@ -9,7 +9,7 @@ use boss_proto::{
     object::Resource,
     v1::{ReplicaSet, ReplicaSetSpec, ReplicaSetStatus},
 };
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft_state::{Event, EventKind, Record, View};
 use boss_server_controller::conditions::{self, DesiredCondition};
 use boss_server_objects::pods::is_active;
 

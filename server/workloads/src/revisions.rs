@@ -8,7 +8,7 @@ use boss_proto::{
     object::Resource,
     v1::{ControllerRevision, ObjectMeta, PodTemplateSpec},
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use super::{
     ownership,

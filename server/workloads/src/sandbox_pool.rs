@@ -11,7 +11,7 @@ use boss_proto::{
     pools::{POOL_LABEL, TEMPLATE_LABEL},
     v1::{SandboxPool, SandboxPoolSpec, SandboxPoolStatus},
 };
-use boss_raft::state::{Event, Record, View, pools};
+use boss_raft_state::{Event, Record, View, pools};
 use boss_server_admission::pools::{CONTROLLER, is_policy_params, template_hash, warm_pod};
 use boss_server_controller::conditions::{self, DesiredCondition};
 use boss_server_objects::pods::is_active;

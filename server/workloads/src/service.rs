@@ -18,7 +18,7 @@ use boss_proto::{
         ServiceStatus,
     },
 };
-use boss_raft::state::{Event, EventKind, PodSummary, Record, View};
+use boss_raft_state::{Event, EventKind, PodSummary, Record, View};
 use boss_server_controller::conditions::{self, DesiredCondition};
 use boss_server_objects::{nodes::pod_cidrs, pods::is_active};
 use prost::Message;

@@ -20,10 +20,7 @@ use boss_proto::{
     percent::Count,
     v1::{Pod, PodTemplateSpec, StatefulSet, StatefulSetSpec, StatefulSetStatus},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Event, Record, View},
-};
+use boss_raft_state::{ApplyVersion, Event, Record, View};
 use boss_server_controller::conditions::{self, DesiredCondition};
 use boss_server_objects::pods::is_active;
 

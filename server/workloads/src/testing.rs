@@ -9,7 +9,7 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{ids::Revision, key::Key, kind::Kind};
-use boss_raft::state::{Event, View};
+use boss_raft_state::{Event, View};
 use boss_server_test_cluster::TestRegistry;
 
 use super::{

@@ -4,7 +4,7 @@
 use boss_proto::{
     claims::PROTECTION_FINALIZER, key::Key, kind::Kind, object::Resource, v1::PersistentVolumeClaim,
 };
-use boss_raft::state::{Event, EventKind, View};
+use boss_raft_state::{Event, EventKind, View};
 
 use super::{
     plan::{Action, Plan, PlanInput},

@@ -8,10 +8,8 @@ use std::{
 };
 
 use boss_proto::{kind::Kind, v1::PodSpec};
-use boss_raft::{
-    Watcher,
-    state::{Record, View},
-};
+use boss_raft::Watcher;
+use boss_raft_state::{Record, View};
 use boss_server_controller::Leader;
 use boss_server_objects::warm_images::{ANNOTATION, parse_count};
 

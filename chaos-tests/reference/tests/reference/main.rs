@@ -59,7 +59,7 @@ fn the_reference_pages_are_up_to_date() {
 #[test]
 fn every_apply_version_is_in_the_manual_with_its_commit() {
     let page = fs::read_to_string(path("operations.md")).expect("the file is readable");
-    for version in 1..=boss_raft::ApplyVersion::NEWEST.number() {
+    for version in 1..=boss_raft_state::ApplyVersion::NEWEST.number() {
         let row = format!("| {version} | `");
         assert!(page.lines().any(|line| line.starts_with(&row)), "operations.md lacks {row}");
     }

@@ -255,7 +255,8 @@ mod tests {
     fn the_documents_show_the_status_as_it_is_printed() {
         let readme = include_str!("../../../../README.md");
         let troubleshooting = include_str!("../../../../docs/operate/troubleshooting.md");
-        let apply_version_line = format!("Applies:   version {}", boss_raft::ApplyVersion::NEWEST);
+        let apply_version_line =
+            format!("Applies:   version {}", boss_raft_state::ApplyVersion::NEWEST);
         for (page, columns) in [(readme, NARROW), (troubleshooting, WIDE)] {
             let headers: Vec<&str> =
                 columns.iter().map(|(header, _)| *header).chain(["PROBLEM"]).collect();

@@ -20,7 +20,7 @@ use boss_proto::{
     snapshots::Phase,
     v1::{ObjectMeta, Pod, StorageSnapshot, StorageSnapshotSpec},
 };
-use boss_raft::state::feasible::ResourceAmounts;
+use boss_raft_state::feasible::ResourceAmounts;
 use bossctl_args as args;
 use bossctl_runtime::{Exit, Failure, Session, output, target, terminal};
 use futures_util::{StreamExt, future::join_all, stream};

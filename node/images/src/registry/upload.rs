@@ -45,7 +45,7 @@ impl Upload {
 
     fn body(&self) -> Body {
         let (file, bytes) = match &self.source {
-            Source::Memory(bytes) => return http_client::body(bytes.clone().into()),
+            Source::Memory(bytes) => return http_client::body(bytes.clone()),
             Source::File(file) => (Arc::clone(file), self.bytes),
         };
         // The file was just written, so chunks come from the page cache and do not block.

@@ -48,7 +48,7 @@ fn entry_of_size(index: u64, bytes: usize) -> Entry {
     let command = |padding: usize| {
         let request_id = Some(RequestId { nonce: vec![7; padding].into(), ..RequestId::default() });
         let operations = vec![Operation { request_id, ..Operation::default() }];
-        let format = crate::ApplyVersion::WITH_LARGE_OBJECTS.number();
+        let format = boss_raft_state::ApplyVersion::WITH_LARGE_OBJECTS.number();
         Command { format, operations, ..Command::default() }
     };
     let overhead = command(bytes - 100).encoded_len() - (bytes - 100);

@@ -15,10 +15,8 @@ use boss_proto::{
     snapshots,
     v1::{Object, ObjectKey, Pod},
 };
-use boss_raft::{
-    LoggedCommand,
-    state::{Outcome, Position},
-};
+use boss_raft::LoggedCommand;
+use boss_raft_state::{Outcome, Position};
 use boss_server_objects::snapshots::rollback::ROLLBACK;
 use serde::Serialize;
 use serde_json::{Value, json};

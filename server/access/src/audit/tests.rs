@@ -10,7 +10,7 @@ use boss_proto::{
     },
     v1::{AuditHead, AuditHeadSpec, ConfigMap, Object, ObjectMeta},
 };
-use boss_raft::state::Rejection;
+use boss_raft_state::Rejection;
 use prost::Message;
 use serde_json::Value;
 use tempfile::TempDir;

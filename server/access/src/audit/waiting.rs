@@ -61,7 +61,8 @@ mod tests {
     use std::{path::PathBuf, sync::Arc};
 
     use boss_base::tasks::Tasks;
-    use boss_raft::{Exporter, state::Position};
+    use boss_raft::Exporter;
+    use boss_raft_state::Position;
     use tokio::sync::{mpsc, watch};
 
     use super::*;

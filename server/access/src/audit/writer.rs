@@ -9,7 +9,7 @@ use std::{
 
 use boss_base::{clock::Clock, journal::Journal, metric_definitions::server as metric};
 use boss_proto::kind::Kind;
-use boss_raft::state::Position;
+use boss_raft_state::Position;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -5,10 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_proto::{ids::Revision, kind::Kind};
-use boss_raft::{
-    Handle, WatchError, WatchFilter, Watcher,
-    state::{Event, EventKind},
-};
+use boss_raft::{Handle, WatchError, Watcher};
+use boss_raft_state::{Event, EventKind, WatchFilter};
 use tokio::sync::watch;
 
 use super::{Authenticator, Error, Identity};

@@ -16,7 +16,7 @@ use boss_proto::{
     peer::v1::{CertificateChain, Credential, credential::Proof},
     v1::{ObjectReference, SigningKey},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use http::HeaderMap;
 
 use super::{

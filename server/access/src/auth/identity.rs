@@ -8,7 +8,7 @@ use boss_proto::{
     raft::v1::Caller,
     v1::ObjectReference,
 };
-use boss_raft::state::{
+use boss_raft_state::{
     credentials::PresentedCredential,
     rbac::{SERVERS_GROUP, SubjectNames},
 };

@@ -15,7 +15,7 @@ use boss_proto::{
     selector::{Field, Selector},
     v1::TokenServiceAccount,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use super::Identity;
 

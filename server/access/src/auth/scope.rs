@@ -6,7 +6,7 @@ use boss_proto::{
     object::Resource,
     v1::{ObjectReference, Revocation},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     credentials::{InvalidCredential, SANDBOX_KIND},
 };

@@ -9,7 +9,7 @@ use boss_proto::{
     peer::v1::{Credential, credential::Proof},
     v1::ObjectReference,
 };
-use boss_raft::state::rbac::{service_account_groups, service_account_username};
+use boss_raft_state::rbac::{service_account_groups, service_account_username};
 use http::{HeaderMap, header::AUTHORIZATION};
 use serde::{Deserialize, Serialize};
 

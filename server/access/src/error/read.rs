@@ -1,7 +1,8 @@
 //! Errors of reads and watches.
 
 use boss_proto::{ids::Revision, key::Key, limits::WATCHES_MAX};
-use boss_raft::{ReadError, WatchError, state::HistoricalReadError};
+use boss_raft::{ReadError, WatchError};
+use boss_raft_state::HistoricalReadError;
 
 use super::Refusal;
 use crate::auth;

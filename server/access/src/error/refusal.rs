@@ -2,7 +2,7 @@
 
 use boss_policy::Finding;
 use boss_proto::{intent::Reason, key::Key};
-use boss_raft::state::credentials::InvalidCredential;
+use boss_raft_state::credentials::InvalidCredential;
 
 use boss_kubernetes::{ImportError, apply::Conflict};
 

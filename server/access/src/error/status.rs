@@ -11,7 +11,7 @@ use boss_proto::{
     streams::{PORT_CLOSED, TOO_MANY_CONNECTIONS},
     v1::ErrorInfo,
 };
-use boss_raft::state::Rejection;
+use boss_raft_state::Rejection;
 use bytes::Bytes;
 use prost::Message;
 use tonic::{

@@ -1,7 +1,8 @@
 //! Errors of writes.
 
 use boss_proto::{key::Key, peer::v1::Refusal};
-use boss_raft::{ProposeError, state::Rejection};
+use boss_raft::ProposeError;
+use boss_raft_state::Rejection;
 
 use tonic::Code;
 

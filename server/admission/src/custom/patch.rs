@@ -18,7 +18,7 @@ use boss_proto::{
         kubernetes_patch::Type,
     },
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! The admission handler of IngressClasses, and the default class of Ingresses.
 
 use boss_proto::{kind::Kind, labels, v1};
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 use super::{Handler, Request};
 use crate::Report;

@@ -10,7 +10,7 @@ use boss_proto::{
     selector::Selector,
     v1::LifecycleWebhook,
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 use boss_server_objects::webhook_url::Target;
 

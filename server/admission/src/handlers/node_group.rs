@@ -8,7 +8,7 @@ use boss_proto::{
     object::Resource,
     v1::{Node, NodeGroup},
 };
-use boss_raft::state::feasible::HOSTNAME_LABEL;
+use boss_raft_state::feasible::HOSTNAME_LABEL;
 use boss_server_objects::nodes::STARTING_LABEL;
 
 use super::{Handler, Request};

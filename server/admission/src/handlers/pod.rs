@@ -1,7 +1,7 @@
 //! The admission handlers of pods and their snapshots.
 
 use boss_proto::v1;
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};

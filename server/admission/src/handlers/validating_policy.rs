@@ -1,7 +1,7 @@
 //! The admission handlers of ValidatingAdmissionPolicies and their bindings.
 
 use boss_proto::{kind::Kind, v1};
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};

@@ -7,7 +7,7 @@ use boss_proto::{
     quantity::{Amounts, Bytes},
     v1::{LimitRangeItem, PersistentVolumeClaim, PodSpec, ResourceList, Resources},
 };
-use boss_raft::state::feasible::claims::requested_bytes;
+use boss_raft_state::feasible::claims::requested_bytes;
 
 use super::{Report, fields};
 

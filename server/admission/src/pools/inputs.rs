@@ -11,7 +11,7 @@ use boss_proto::{
     references, snapshots,
     v1::{AdmissionPolicy, AdmissionPolicySpec, PodSpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_objects::builds;
 
 use crate::{image_keys, webhooks};

@@ -11,7 +11,7 @@ use boss_proto::{
     references,
     v1::{ObjectMeta, Pod, PodSpec},
 };
-use boss_raft::state::{Record, pools};
+use boss_raft_state::{Record, pools};
 use boss_server_access::auth::Identity;
 
 use super::{inputs, warm_pod};

@@ -12,7 +12,7 @@ use boss_proto::{
         PolicyRule, RoleBinding, RoleRef, Subject, txn_operation::Operation as Inner,
     },
 };
-use boss_raft::state::rbac::{service_account_groups, service_account_username};
+use boss_raft_state::rbac::{service_account_groups, service_account_username};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use boss_proto::{lifetime, pools::TEMPLATE_LABEL};
-use boss_raft::state::Rejection;
+use boss_raft_state::Rejection;
 
 use super::*;
 use crate::pools::{self as claiming, Claims};

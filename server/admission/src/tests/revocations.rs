@@ -6,7 +6,7 @@ use boss_proto::{
         ObjectMeta, OwnerReference, Revocation, RevocationSpec, txn_operation::Operation as Inner,
     },
 };
-use boss_raft::state::credentials::Target;
+use boss_raft_state::credentials::Target;
 use boss_server_fixtures::registry_with;
 use pbjson_types::Timestamp;
 

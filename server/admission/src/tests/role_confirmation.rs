@@ -1,6 +1,6 @@
 //! Tests that rules from before an upgrade give no access to pods until they are confirmed.
 
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 
 use super::*;
 use crate::role_confirmation;

@@ -159,7 +159,7 @@ fn the_scheduler_does_not_choose_a_class_that_a_policy_or_a_quota_forbids() {
     let view = commit(&view, write(&view, create_request(&manifest)).unwrap());
     let class = boss_proto::intent::SandboxClass::Microvm;
     assert_eq!(
-        view.quota_usage("default", boss_raft::state::quota::QuotaResource::PodsOf(class)),
+        view.quota_usage("default", boss_raft_state::quota::QuotaResource::PodsOf(class)),
         1
     );
 }

@@ -1,7 +1,7 @@
 //! Validation of resource quotas.
 
 use boss_proto::{extended_resources, v1::ResourceQuota};
-use boss_raft::state::quota::{QuotaResource, custom_resource};
+use boss_raft_state::quota::{QuotaResource, custom_resource};
 
 use super::Report;
 

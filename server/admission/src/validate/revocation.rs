@@ -4,7 +4,7 @@ use boss_proto::{
     limits::{GENERATION_AHEAD_MAX, REVOCATION_REASON_BYTES_MAX, TOKEN_ID_LEN_MAX},
     v1::{Revocation, RevocationSpec},
 };
-use boss_raft::state::credentials::Target;
+use boss_raft_state::credentials::Target;
 
 use super::Report;
 

@@ -10,7 +10,7 @@ use boss_proto::{
     storage_snapshots::{Location, RETAIN_MAX},
     v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, StorageAmount},
 };
-use boss_raft::state::feasible::claims::requested_bytes;
+use boss_raft_state::feasible::claims::requested_bytes;
 use boss_server_objects::schedule::Schedule;
 
 use super::Report;

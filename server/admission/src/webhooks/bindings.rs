@@ -12,7 +12,7 @@ use boss_proto::{
         ValidatingAdmissionPolicySpec, WebhookRule,
     },
 };
-use boss_raft::state::{View, feasible::selects};
+use boss_raft_state::{View, feasible::selects};
 
 use super::{
     matching::{EXEMPT_KINDS, Operation, contains, is_selected, labels_of, matches_resource},

@@ -9,7 +9,7 @@ use std::{
 };
 
 use boss_proto::{ids::Uid, v1::WebhookEndpoint};
-use boss_raft::state::Digest;
+use boss_raft_state::Digest;
 use boss_schema::{Expression, ExpressionError};
 use boss_server_access::error::Refusal;
 use prost::Message;

@@ -7,7 +7,7 @@ use boss_proto::{
     kind::Kind,
     v1::{LabelSelector, Object, Webhook, WebhookRule, object::Body},
 };
-use boss_raft::state::{Record, View, feasible::selects};
+use boss_raft_state::{Record, View, feasible::selects};
 
 use super::{bindings, versions::Version};
 

@@ -10,7 +10,7 @@ use boss_proto::{
     raft::v1::PolicyResult,
     v1::{Object, Webhook},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{
     audit::truncate,
     auth::{Identity, Role},

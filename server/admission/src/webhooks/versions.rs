@@ -7,7 +7,7 @@ use boss_kubernetes::{
     custom::{self, CustomForm},
 };
 use boss_proto::{defaults, kind::Kind, v1::Object};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::error::Refusal;
 use serde_json::{Value, json};
 

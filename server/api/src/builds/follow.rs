@@ -15,7 +15,8 @@ use boss_proto::{
     object::Resource,
     v1::{self, build_call, build_progress::Body},
 };
-use boss_raft::{WatchError, WatchFilter, state::rbac::Attributes};
+use boss_raft::WatchError;
+use boss_raft_state::{WatchFilter, rbac::Attributes};
 use boss_server_access::{
     auth::Identity,
     error::{Error, Refusal},

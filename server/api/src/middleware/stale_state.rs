@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use boss_raft::{ReadError, state::credentials::InvalidCredential};
+use boss_raft::ReadError;
+use boss_raft_state::credentials::InvalidCredential;
 use boss_server_access::{auth, error::Error};
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;

@@ -14,7 +14,7 @@ use boss_proto::{
     },
     wire::Wire,
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{
     auth::Identity,
     error::{Error, Refusal, read, status::to_status},

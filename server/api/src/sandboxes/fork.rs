@@ -14,10 +14,7 @@ use boss_proto::{
     snapshots::{self, FORKED_FROM, FORKS_MAX, Phase},
     v1::{self, ForkRequest, ForkResponse, OwnerReference, Pod, compare::Condition, txn_result},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Digest, View, rbac::Attributes},
-};
+use boss_raft_state::{ApplyVersion, Digest, View, rbac::Attributes};
 use boss_server_access::error::{Error, status::to_refusal};
 use boss_server_admission::{Write, authorize};
 use boss_server_objects::derived_pod::{self, Derivation};

@@ -8,7 +8,7 @@ use boss_proto::{
     lifetime,
     v1::{self, Pod, SandboxResponse},
 };
-use boss_raft::state::{Digest, View, rbac::Attributes};
+use boss_raft_state::{Digest, View, rbac::Attributes};
 use boss_server_access::error::Error;
 use boss_server_admission::{Write, authorize};
 use boss_server_registry::reads::Consistency;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use boss_proto::{intent::PodPhase, key::Key, kind::Kind, streams::EnforceNetwork, v1};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_objects::network_policy::peers::group_members;
 use boss_server_registry::reads::Consistency;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use boss_proto::{network_groups, object::Resource, streams, v1};
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Error;
 use boss_server_admission::{Write, authorize};
 use boss_server_objects::network_policy::peers;

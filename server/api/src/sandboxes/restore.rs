@@ -11,7 +11,7 @@ use boss_proto::{
     snapshots::{self, RESTORING},
     v1::{self, Pod, RestoreSandboxRequest, RestoreSandboxResponse},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::error::Error;
 use boss_server_admission::Write;
 use boss_server_objects::derived_pod::restore_blocker;

@@ -4,7 +4,7 @@ use boss_proto::{
     kind::Kind,
     v1::{self, RestoreSandboxRequest},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Error;
 use boss_server_admission::{Write, authorize};
 use boss_server_objects::snapshots::rollback::{self, ROLLBACK};

@@ -6,7 +6,7 @@ use boss_proto::{
     kind::TOKEN_REVIEWS,
     v1::{ReviewTokenRequest, ReviewTokenResponse},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::{
     auth::{self, Identity},
     error::Error,

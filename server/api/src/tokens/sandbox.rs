@@ -6,7 +6,7 @@ use boss_proto::{
     limits::TOKEN_LIFETIME_MAX,
     v1::{CreateSandboxTokenRequest, CreateSandboxTokenResponse},
 };
-use boss_raft::state::credentials::Target;
+use boss_raft_state::credentials::Target;
 use boss_server_access::{
     auth::{Identity, Method, Role, Scope},
     error::Error,

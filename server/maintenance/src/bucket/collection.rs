@@ -20,7 +20,7 @@ use boss_proto::{
     storage_snapshots::{Location, Phase, target_node},
     v1::{PodSnapshot, StorageSnapshot},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Leader, Write};
 use boss_server_registry::bucket::{Storage, snapshot_uids};
 

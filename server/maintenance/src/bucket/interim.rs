@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use boss_proto::{hibernation, key::Key, kind::Kind, storage_snapshots::Phase, v1::Pod};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_objects::moves::FOR_POD;
 
 use super::collection::{in_bucket, phase_in_bucket};

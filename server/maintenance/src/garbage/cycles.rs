@@ -6,7 +6,7 @@ use std::{
 };
 
 use boss_proto::key::Key;
-use boss_raft::state::{Record, View, finalizers};
+use boss_raft_state::{Record, View, finalizers};
 
 use super::blocking_dependents;
 

@@ -14,7 +14,7 @@ use boss_proto::{
     labels,
     v1::NodeScope,
 };
-use boss_raft::state::credentials;
+use boss_raft_state::credentials;
 use boss_server_access::auth::{Principal, Role};
 
 /// The reason why a certificate request is denied.

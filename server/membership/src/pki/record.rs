@@ -11,7 +11,7 @@ use boss_proto::{
         Condition, IssuedCertificate, ObjectMeta,
     },
 };
-use boss_raft::state::credentials::lineage;
+use boss_raft_state::credentials::lineage;
 use boss_server_objects::timestamp_at;
 use bytes::Bytes;
 use pbjson_types::Timestamp;

@@ -8,7 +8,8 @@ use boss_base::{
     metric_definitions::server::CERTIFICATE_REVOKED,
     tls::{self, OpenConnections},
 };
-use boss_raft::{Handle, RevocationReport, state::credentials::lineage};
+use boss_raft::{Handle, RevocationReport};
+use boss_raft_state::credentials::lineage;
 use boss_server_access::{
     auth::{AccessChanges, Authenticator},
     error::Error,

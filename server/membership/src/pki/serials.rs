@@ -1,6 +1,6 @@
 //! Expands serial prefixes to full certificate serials. Pure.
 
-use boss_raft::state::credentials::lineage;
+use boss_raft_state::credentials::lineage;
 use boss_server_access::error::Error;
 
 /// The minimum number of digits in a serial issued by the cluster's CAs, which is enough to

@@ -10,7 +10,7 @@ use boss_proto::{
     references, snapshots, storage_snapshots,
     v1::{IndexedImage, PodSnapshot, PodSpec},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 use crate::builds::may_run_build;
 

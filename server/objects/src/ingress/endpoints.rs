@@ -11,7 +11,7 @@ use boss_proto::{
     v1::{PodSpec, Service, ServicePort},
 };
 use boss_proxy::{Endpoint, Protocol, ingress::Backend};
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 /// The maximum number of endpoints that one request tries.
 const ATTEMPTS_MAX: usize = 3;

@@ -7,7 +7,7 @@ use boss_proto::{
     pools::{CLAIM_ANNOTATION, TEMPLATE_LABEL, WARM},
     v1::{NetworkPolicy, NetworkPolicyPeer, Object},
 };
-use boss_raft::state::{Record, View, feasible::selects};
+use boss_raft_state::{Record, View, feasible::selects};
 
 use super::{has_own_network, peers::Peer, rules::policies_selecting};
 

@@ -9,10 +9,7 @@ use boss_proto::{
     prefix::Prefix,
     v1::{IpBlock, LabelSelector, NetworkPolicyPeer, Pod},
 };
-use boss_raft::{
-    WatchFilter,
-    state::{Event, EventKind, Record, View, feasible::selects},
-};
+use boss_raft_state::{Event, EventKind, Record, View, WatchFilter, feasible::selects};
 use prost::Message;
 
 use super::{Query, has_own_network};

@@ -9,7 +9,7 @@ use boss_proto::{
         NetworkPolicyPort, NetworkPolicySpec, Pod, PodNetworkRules, PortRange,
     },
 };
-use boss_raft::state::{Record, View, feasible::selects};
+use boss_raft_state::{Record, View, feasible::selects};
 
 use super::{
     claims::is_unclaimed,

@@ -10,7 +10,7 @@ use boss_proto::{
     storage_snapshots::{self, Location, Phase},
     v1::StorageSnapshot,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 /// The annotation of a pod's scheduled snapshot that holds the pod's sandbox id.
 pub const SANDBOX_ID: &str = "boss.dev/sandbox-id";

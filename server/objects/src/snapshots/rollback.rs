@@ -5,7 +5,7 @@ use boss_proto::{
     storage_snapshots::{self, Phase},
     v1::StorageSnapshot,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use crate::snapshots::lookup::{SANDBOX_ID, Snapshot};
 

@@ -14,7 +14,7 @@ use boss_proto::{
     storage_snapshots::{self, Phase, is_bucket_failure},
     v1::{ObjectMeta, Pod, PodMove, StorageSnapshot, StorageSnapshotSpec},
 };
-use boss_raft::state::{Digest, Record, View};
+use boss_raft_state::{Digest, Record, View};
 use boss_server_objects::{moves::FOR_POD, uses};
 
 /// The annotation that names the move or the hibernation that a snapshot belongs to.

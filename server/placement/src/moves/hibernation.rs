@@ -12,7 +12,7 @@ use boss_proto::{
     storage_snapshots::{Location as SnapshotLocation, is_bucket_failure},
     v1::{Pod, PodMove, PodSnapshot, Service},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::Write;
 use boss_server_objects::{moves::can_hibernate, pods, uses};
 

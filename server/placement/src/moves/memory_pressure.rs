@@ -12,7 +12,7 @@ use boss_proto::{
     kind::Kind,
     v1::{MemoryVictim, Pod},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{
     Controller, ControllerContext, Error, Leader, NextRun, Write,
     events::{EventType, NewEvent, Recorder, reference},
@@ -66,7 +66,7 @@ impl MemoryPressure {
         }
         let mut pod = pod.clone();
         let id = format!("{MOVE_ID_PREFIX}-{}", view.revision());
-        if view.apply_version() >= boss_raft::ApplyVersion::WITH_REQUEST_FIELDS {
+        if view.apply_version() >= boss_raft_state::ApplyVersion::WITH_REQUEST_FIELDS {
             let request = boss_proto::v1::PodMoveRequest { id, node_name: String::new() };
             pod.spec.as_mut()?.move_request = Some(request);
         } else {

@@ -12,7 +12,7 @@ use boss_proto::{
     lifetime,
     v1::{Pod, PodMove, PodStatus, StorageSnapshot},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Write, events::EventType};
 use boss_server_objects::{
     derived_pod::{self, Derivation},

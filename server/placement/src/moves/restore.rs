@@ -10,7 +10,7 @@ use boss_proto::{
     snapshots::requirements::{ARCHITECTURE, property},
     v1::{Pod, PodHibernationStatus, PodMove, PodSpec},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_objects::{moves, uses};
 use boss_server_scheduler::{architectures, restore};
 

@@ -7,7 +7,7 @@ use boss_proto::{
     lifetime,
     v1::{Pod, StorageSnapshot, StorageSnapshotStatus},
 };
-use boss_raft::state::{Outcome, feasible::is_halted};
+use boss_raft_state::{Outcome, feasible::is_halted};
 use boss_server_controller::Write;
 use boss_server_test_cluster::{TestRegistry, node};
 

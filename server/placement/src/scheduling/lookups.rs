@@ -11,7 +11,7 @@ use boss_proto::{
     kind::Kind,
     v1::{ArchitecturesCall, Node, snapshot_call::Body},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{NodeUsage, providers_for},
 };

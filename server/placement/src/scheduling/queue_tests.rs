@@ -8,7 +8,7 @@ use boss_proto::{
     snapshots::FORKED_FROM,
     v1::{Expiry, Object, ObjectMeta, QueueRequest},
 };
-use boss_raft::state::{Position, State, apply, rbac::SERVERS_GROUP};
+use boss_raft_state::{Position, State, apply, rbac::SERVERS_GROUP};
 use boss_server_fixtures::{node, registry_at_version, spec};
 use boss_server_scheduler::waiting;
 use proptest::prelude::*;

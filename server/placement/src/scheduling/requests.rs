@@ -16,7 +16,7 @@ use boss_proto::{
     lifetime, queue,
     v1::{PodMove, QueueRequest},
 };
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft_state::{Event, EventKind, Record, View};
 use boss_server_controller::Write;
 use boss_server_objects::derived_pod;
 use boss_server_scheduler::state::Decision;

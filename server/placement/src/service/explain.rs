@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use boss_proto::{key::Key, kind::Kind, v1::ListSandboxClassesResponse};
-use boss_raft::state::{Record, rbac::Attributes};
+use boss_raft_state::{Record, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::read::Error};
 use boss_server_objects::scan::scan;
 use boss_server_registry::reads::{Consistency, GetQuery};

@@ -8,7 +8,7 @@ use boss_proto::{
     kind::Kind,
     v1::{ListQueueRequest, ListQueueResponse},
 };
-use boss_raft::state::rbac::Attributes;
+use boss_raft_state::rbac::Attributes;
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_objects::scan::scan;

@@ -10,7 +10,7 @@ use boss_proto::{
     quantity::Bytes,
     v1::{DiskUsageItem, NodeQuota, object::Body},
 };
-use boss_raft::state::{View, quota::QuotaResource};
+use boss_raft_state::{View, quota::QuotaResource};
 
 use super::namespace_record;
 

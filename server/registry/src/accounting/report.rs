@@ -8,7 +8,7 @@ use boss_proto::{
     lifetime,
     v1::{GetUsageRequest, NamespaceUsage, UsageAmounts, UsageReport},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::error::Refusal;
 use pbjson_types::Timestamp;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{kind::Kind, quantity::Bytes, v1::object::Body};
-use boss_raft::state::{Record, View, quota::QuotaResource};
+use boss_raft_state::{Record, View, quota::QuotaResource};
 
 use super::created_at;
 

@@ -12,7 +12,7 @@ use boss_proto::{
         ObjectMeta, UsageAmounts, UsageBatch, UsageCursor, UsageRecord, UsageRecordSpec, UsageTotal,
     },
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use super::{
     DAY_SECONDS, Table, created_at, cursors, day_start, hourly_since, namespace_record, spec,

@@ -15,10 +15,8 @@ use boss_proto::{
     snapshots::Phase as SnapshotPhase,
     v1::{ContainerStatus, ContainerTerminated, E2bAttributes, LifecycleEvent, Pod, PodSnapshot},
 };
-use boss_raft::{
-    AppliedChanges,
-    state::{Change, Event, EventKind, Outcome, Record, Registry},
-};
+use boss_raft::AppliedChanges;
+use boss_raft_state::{Change, Event, EventKind, Outcome, Record, Registry};
 use boss_server_access::audit::truncate;
 use serde::Deserialize;
 

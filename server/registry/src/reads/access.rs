@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use boss_proto::{kind::Kind, selector::Selector};
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{
     auth::{Identity, node_authorizer},
     error::{Refusal, read::Error},

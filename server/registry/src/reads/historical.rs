@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::{ids::Revision, key::Key, kind::Kind};
-use boss_raft::state::{Record, View, rbac::Attributes};
+use boss_raft_state::{Record, View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::read::Error};
 use boss_server_admission::authorize;
 

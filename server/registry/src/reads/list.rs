@@ -10,7 +10,7 @@ use boss_proto::{
     limits::{LIST_PAGE_BYTES_MAX, LIST_PAGE_DEFAULT, LIST_PAGE_MAX},
     selector::{Field, Selector},
 };
-use boss_raft::state::{Candidates, Record};
+use boss_raft_state::{Candidates, Record};
 use boss_server_access::{auth::Identity, error::read::Error};
 use bytes::Bytes;
 

@@ -13,7 +13,7 @@ use boss_proto::{
     ids::Revision,
     limits::{LARGE_OBJECT_BYTES_MAX, OBJECT_BYTES_MAX},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 
 /// The maximum number of pinned views. The least recently used is dropped first.
 const VIEWS_MAX: usize = 64;
@@ -134,10 +134,7 @@ mod tests {
         raft::v1::{Caller, Command, Create, Operation, Update, operation::Action},
         v1::{self, ObjectMeta},
     };
-    use boss_raft::{
-        ApplyVersion,
-        state::{Outcome, Position, State, apply, rbac::SERVERS_GROUP},
-    };
+    use boss_raft_state::{ApplyVersion, Outcome, Position, State, apply, rbac::SERVERS_GROUP};
 
     use super::*;
 

@@ -7,7 +7,7 @@ use boss_proto::{
     key::Key,
     limits::PAGE_TOKEN_BYTES_MAX,
 };
-use boss_raft::state::Digest;
+use boss_raft_state::Digest;
 use boss_server_access::error::{Refusal, read::Error};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

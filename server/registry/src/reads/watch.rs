@@ -24,10 +24,8 @@ use boss_proto::{
     selector::{Field, Selector},
     v1::watch_event::Type,
 };
-use boss_raft::{
-    WatchFilter, Watcher,
-    state::{Record, View},
-};
+use boss_raft::Watcher;
+use boss_raft_state::{Record, View, WatchFilter};
 use boss_server_access::{auth::Identity, error::read::Error};
 use boss_server_admission::check_credential;
 use futures_util::Stream;

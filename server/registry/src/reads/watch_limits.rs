@@ -12,7 +12,7 @@ use std::{
 
 use boss_base::{cached, metric_definitions::server::WATCHES_OPEN};
 use boss_proto::limits::{NODE_WATCHES_MAX, WATCHES_MAX, WATCHES_RESERVED};
-use boss_raft::state::rbac::service_account_of;
+use boss_raft_state::rbac::service_account_of;
 use boss_server_access::{
     auth::{ADMINS_GROUP, Identity, Role},
     error::read::Error,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_raft::state::{Digest, View};
+use boss_raft_state::{Digest, View};
 use boss_server_access::error::Refusal;
 use boss_server_admission::webhooks::{Call, Calls, Response};
 use tokio::{

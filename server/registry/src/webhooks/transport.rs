@@ -11,7 +11,7 @@ use boss_proxy::{
     ingress::Backend,
     upstream::{Trust, connect_tls},
 };
-use boss_raft::state::Digest;
+use boss_raft_state::Digest;
 use boss_server_admission::webhooks::Call;
 use boss_server_objects::ingress::endpoints;
 use bytes::Bytes;

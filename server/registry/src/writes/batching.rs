@@ -6,7 +6,8 @@ use boss_proto::{
     limits::{BATCH_BYTES_MAX, COMMAND_OPERATIONS_MAX, WRITES_IN_FLIGHT_MAX},
     raft::v1::{Operation, operation::Action},
 };
-use boss_raft::{Handle, ProposeError, state::Outcome};
+use boss_raft::{Handle, ProposeError};
+use boss_raft_state::Outcome;
 use futures_util::FutureExt;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
@@ -151,7 +152,7 @@ mod tests {
         raft::v1::{Command, Create, Delete},
         v1::ConfigMap,
     };
-    use boss_raft::state::Rejection;
+    use boss_raft_state::Rejection;
     use futures_util::poll;
 
     use super::*;

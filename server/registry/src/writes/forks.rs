@@ -9,10 +9,8 @@ use boss_proto::{
         txn_operation,
     },
 };
-use boss_raft::{
-    ApplyVersion, ProposeError,
-    state::{Outcome, View},
-};
+use boss_raft::ProposeError;
+use boss_raft_state::{ApplyVersion, Outcome, View};
 use boss_server_access::{auth::Identity, error::write::Error};
 use boss_server_admission::{self as admission, LeaderInputs, Write};
 use futures_util::future::try_join_all;

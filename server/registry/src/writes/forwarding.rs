@@ -10,7 +10,8 @@ use boss_proto::{
         Credential, ForwardedOutcome, ForwardedWrite, forwarded_outcome::Result as Forwarded,
     },
 };
-use boss_raft::{ApplyVersion, Leadership};
+use boss_raft::Leadership;
+use boss_raft_state::ApplyVersion;
 use boss_server_access::{
     auth::Identity,
     error::{status, write::Error},
@@ -214,7 +215,7 @@ pub fn is_connect_error(status: &tonic::Status) -> bool {
 #[cfg(test)]
 mod tests {
     use boss_base::jwt;
-    use boss_raft::state::credentials::InvalidCredential;
+    use boss_raft_state::credentials::InvalidCredential;
     use boss_server_access::{
         auth::{self, Method},
         error::status::to_refusal,

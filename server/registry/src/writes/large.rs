@@ -6,7 +6,7 @@ use boss_proto::{
     limits::BATCH_BYTES_MAX,
     raft::v1::{Operation, operation::Action},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{
     auth::Identity,
     error::write::Error,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use boss_proto::{key::Key, raft::v1::Operation};
-use boss_raft::state::{Outcome, View};
+use boss_raft_state::{Outcome, View};
 
 /// What a write needs from the scheduler that runs on this server, if one does.
 pub trait Scheduler: Send + Sync {

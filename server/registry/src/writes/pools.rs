@@ -7,10 +7,8 @@ use boss_proto::{
     pools::{BATCH_MAX, CLAIM_ANNOTATION, COLD},
     v1::{ClaimRequest, ClaimResponse, ClaimedPod},
 };
-use boss_raft::{
-    ProposeError,
-    state::{Outcome, Record, Rejection, View},
-};
+use boss_raft::ProposeError;
+use boss_raft_state::{Outcome, Record, Rejection, View};
 use boss_server_access::{auth::Identity, error::write::Error};
 use boss_server_admission::{self as admission, LeaderInputs, pools::Claims};
 

@@ -19,7 +19,8 @@ use boss_proto::{
     },
     wire::Wire,
 };
-use boss_raft::{ProposeError, state::Outcome};
+use boss_raft::ProposeError;
+use boss_raft_state::Outcome;
 use boss_server_access::{
     auth::Identity,
     error::{Refusal, status, write::Error},
@@ -437,7 +438,7 @@ async fn readmit(
 
 fn needs_readmission(outcome: &Outcome, streamed: &StreamedWrite) -> bool {
     use boss_proto::v1::streamed_write::Operation;
-    use boss_raft::state::Rejection;
+    use boss_raft_state::Rejection;
     match outcome {
         Outcome::Readmit => true,
         Outcome::Rejected(Rejection::AlreadyExists { .. }) => {

@@ -12,7 +12,7 @@ use boss_proto::{
     },
     wire::Wire,
 };
-use boss_raft::state::{Record, TxnOpResult};
+use boss_raft_state::{Record, TxnOpResult};
 use boss_server_access::{
     error::{Refusal, write::Error},
     sealing::{Sealer, redacted, redacted_bytes},

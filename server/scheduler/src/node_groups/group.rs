@@ -12,7 +12,7 @@ use boss_proto::{
         NodeStatus, ObjectMeta, PodSpec,
     },
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{HOSTNAME_LABEL, ResourceAmounts, is_cordoned, is_eligible},
 };

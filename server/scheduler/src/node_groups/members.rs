@@ -14,7 +14,7 @@ use boss_proto::{
     },
     v1::{Node, NodeGroupMember, NodeTemplate},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     View,
     feasible::{HOSTNAME_LABEL, is_cordoned},
 };

@@ -18,7 +18,7 @@ use boss_proto::{
     pod_restart,
     v1::PodMove,
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{ResourceAmounts, is_cordoned},
 };

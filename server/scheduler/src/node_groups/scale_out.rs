@@ -9,7 +9,7 @@ use boss_proto::{
     node_groups::{MemberPhase, is_backing_off},
     v1::{Node, NodeGroupMember, NodeMemory},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, View,
     feasible::{ResourceAmounts, is_eligible},
 };

@@ -7,7 +7,7 @@ use boss_proto::{
     raft::v1::{Bind, UpdateStatus, operation::Action},
     v1::{NodeGroup, Object, OwnerReference, object::Body},
 };
-use boss_raft::state::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 use boss_server_fixtures::{node, pod, registry_at_version, spec, view_after};
 use proptest::prelude::*;
 

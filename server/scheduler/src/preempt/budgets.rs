@@ -3,7 +3,7 @@
 use std::{collections::HashSet, sync::Arc};
 
 use boss_proto::{key::Key, object::Resource, v1::PodDisruptionBudget};
-use boss_raft::state::{Record, disruption};
+use boss_raft_state::{Record, disruption};
 
 /// Returns the pods that would exceed a budget's allowed disruptions if they were deleted in this
 /// order.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use boss_proto::ids::NodeName;
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use super::{Cause, Preemption, Simulation, is_resolvable_by_preemption, reprieve_order};
 use crate::{Cluster, NoFit, cluster::priority_of, shares::Amounts};

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use boss_proto::{ids::NodeName, kind::Kind, selector::Selector, warm};
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 
 use super::{Cause, NODES_MAX, Preemption, Simulation};
 use crate::Cluster;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use boss_proto::{ids::NodeName, kind::Kind, references, v1::NodeStatus};
-use boss_raft::state::{
+use boss_raft_state::{
     Event, EventKind, Record,
     feasible::{HOSTNAME_LABEL, is_halted},
 };

@@ -7,7 +7,7 @@ use boss_proto::{
     intent::{Pressure, Reason},
     queue,
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record, Rejection,
     feasible::{Rejected, check_capacity, is_halted},
     quota::QuotaForecast,

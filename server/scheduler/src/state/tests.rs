@@ -1,6 +1,6 @@
 //! Tests how the scheduler's state plans, preempts and wakes pods.
 
-use boss_raft::state::{Event, EventKind};
+use boss_raft_state::{Event, EventKind};
 use boss_server_fixtures::{node, pod, spec};
 
 use super::{super::tests::labelled, events::affects_placement, *};

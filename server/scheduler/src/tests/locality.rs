@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use boss_proto::{object::Resource, v1};
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_fixtures::{pod, record, spec};
 
 use super::{check, cluster, place};

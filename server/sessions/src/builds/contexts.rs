@@ -11,7 +11,7 @@ use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body, build_contexts_server::BuildContexts},
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{audit::Subject, auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_registry::reads::{Consistency, Reads};

@@ -18,7 +18,7 @@ use boss_proto::{
     prefix::{DENSE_NODE_ADDRESSES, Prefix},
     v1::{NetworkEncryption, Node, PeerNode, PeerPods, PeerTable, PeersUpdate},
 };
-use boss_raft::state::{Event, EventKind, View};
+use boss_raft_state::{Event, EventKind, View};
 use boss_server_admission::network_encryption;
 use boss_server_objects::nodes::pod_cidrs;
 

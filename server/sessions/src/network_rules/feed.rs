@@ -8,7 +8,7 @@ use boss_proto::{
     kind::Kind,
     v1::{NetworkRulesUpdate, PodNetworkRules},
 };
-use boss_raft::state::{Event, View};
+use boss_raft_state::{Event, View};
 use boss_server_objects::network_policy::{
     Query,
     peers::{Peer, PeerKey},

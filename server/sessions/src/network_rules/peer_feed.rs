@@ -10,7 +10,8 @@ use std::{
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::{kind::Kind, v1::PeersUpdate};
-use boss_raft::{Handle, WatchError, WatchFilter, state::View};
+use boss_raft::{Handle, WatchError};
+use boss_raft_state::{View, WatchFilter};
 use prost::Message;
 use tokio::{sync::watch, time::Instant};
 

@@ -9,10 +9,8 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_raft::{
-    Handle, WatchError, WatchFilter, Watcher,
-    state::{Event, View},
-};
+use boss_raft::{Handle, WatchError, Watcher};
+use boss_raft_state::{Event, View, WatchFilter};
 use boss_server_objects::network_policy::Query;
 use tokio::{sync::watch, time::Instant};
 

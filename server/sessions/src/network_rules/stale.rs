@@ -7,10 +7,7 @@ use boss_proto::{
     network_groups,
     v1::{Pod, StaleNode, StaleNodes},
 };
-use boss_raft::{
-    WatchFilter,
-    state::{Event, EventKind, Record, View},
-};
+use boss_raft_state::{Event, EventKind, Record, View, WatchFilter};
 use boss_server_objects::network_policy::{Query, peers, rules::policies_selecting};
 
 /// The query for all stale nodes.

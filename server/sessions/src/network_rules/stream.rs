@@ -8,7 +8,8 @@ use boss_proto::{
     kind::Kind,
     v1::{AddressAlias, AddressGroup, NetworkRulesUpdate, StaleNodes},
 };
-use boss_raft::{WatchError, WatchFilter, state::View};
+use boss_raft::WatchError;
+use boss_raft_state::{View, WatchFilter};
 use boss_server_access::error::Error;
 use boss_server_objects::network_policy::peers::Member;
 use futures_util::{

@@ -11,7 +11,7 @@ use boss_proto::{
     raft::v1::{Bind, Create, Delete, UpdateStatus, operation::Action},
     v1::{AddressGroup, AllowList, AllowRule, IpBlock, NetworkRulesUpdate, Object},
 };
-use boss_raft::{WatchFilter, state::View};
+use boss_raft_state::{View, WatchFilter};
 use boss_server_fixtures::{registry_of, view_after};
 use boss_server_objects::network_policy::{Query, peers, rules};
 use proptest::{collection::vec, option, prelude::*, sample::select, test_runner::RngSeed};

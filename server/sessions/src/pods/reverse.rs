@@ -16,7 +16,7 @@ use boss_proto::{
         ReverseForwardRequest,
     },
 };
-use boss_raft::state::{Record, View, WatchFilter, rbac::Attributes};
+use boss_raft_state::{Record, View, WatchFilter, rbac::Attributes};
 use boss_server_access::{audit::Subject, error::Error};
 use boss_server_admission::authorize;
 use boss_server_registry::reads::parse_selection;

@@ -18,7 +18,7 @@ use boss_proto::{
     snapshots::{self, Phase},
     v1::{self, blobs_server::Blobs, snapshot_call::Body},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_objects::{
     builds::{self, may_run_build},

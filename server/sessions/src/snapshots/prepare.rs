@@ -13,7 +13,7 @@ use boss_proto::{
     snapshots,
     v1::{self, image_index_request::Action, snapshot_call::Body},
 };
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft_state::{View, rbac::Attributes};
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_admission::authorize;
 use boss_server_objects::{image_indexes::access, nodes::is_ready};

@@ -11,7 +11,7 @@ use boss_proto::{
     object::Resource,
     v1::{self, BuildStatus, BuildStepStatus},
 };
-use boss_raft::state::{Outcome, Record, Rejection};
+use boss_raft_state::{Outcome, Record, Rejection};
 use boss_server_controller::Write;
 use futures_util::FutureExt;
 use tokio::sync::watch;

@@ -11,7 +11,7 @@ use boss_proto::{
     lifetime, snapshots,
     v1::{self, BuildCacheEntrySpec, build_call, snapshot_call::Body},
 };
-use boss_raft::state::{Digest, Record};
+use boss_raft_state::{Digest, Record};
 use boss_server_controller::Write;
 use boss_server_objects::builds::entry_spec;
 use futures_util::FutureExt;

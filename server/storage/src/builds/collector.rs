@@ -15,7 +15,7 @@ use boss_proto::{
     snapshots,
     v1::{self, snapshot_call::Body},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::Write;
 use boss_server_objects::builds::{entry_spec, is_pending};
 use futures_util::{FutureExt, future::join_all};

@@ -13,10 +13,8 @@ use boss_proto::{
     kind::Kind,
     v1::{self, build_call, snapshot_call},
 };
-use boss_raft::{
-    WatchError, WatchFilter,
-    state::{Outcome, Record, View},
-};
+use boss_raft::WatchError;
+use boss_raft_state::{Outcome, Record, View, WatchFilter};
 use boss_server_access::error::Refusal;
 use boss_server_controller::{Admission, ControllerContext, Write};
 use boss_server_objects::{builds::CONTROLLER, nodes::is_ready};

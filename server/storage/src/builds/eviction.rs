@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use boss_proto::{key::Key, kind::Kind, quantity::Bytes, snapshots};
-use boss_raft::state::{View, quota::QuotaResource};
+use boss_raft_state::{View, quota::QuotaResource};
 use boss_server_controller::Write;
 use boss_server_objects::builds::{entry_spec, is_pending};
 use tokio::sync::OwnedMutexGuard;

@@ -1,6 +1,6 @@
 //! The reason why a build has failed.
 
-use boss_raft::state::Outcome;
+use boss_raft_state::Outcome;
 
 /// Messages can quote a Dockerfile or a registry, and must fit into a status.
 const MESSAGE_CHARS_MAX: usize = 2_000;
@@ -54,7 +54,7 @@ impl Failure {
 }
 
 pub(super) fn is_over_quota(outcome: Option<&Outcome>) -> bool {
-    matches!(outcome, Some(Outcome::Rejected(boss_raft::state::Rejection::QuotaExceeded { .. })))
+    matches!(outcome, Some(Outcome::Rejected(boss_raft_state::Rejection::QuotaExceeded { .. })))
 }
 
 impl From<boss_server_controller::Error> for Failure {

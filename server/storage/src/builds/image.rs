@@ -12,7 +12,7 @@ use boss_proto::{
     snapshots::{Phase, REPLICAS_DEFAULT},
     v1::{self, PodSnapshot, build_call::Body, step_call::Action},
 };
-use boss_raft::state::{Digest, Record, View, quota::QuotaResource};
+use boss_raft_state::{Digest, Record, View, quota::QuotaResource};
 use boss_server_access::error::Refusal;
 use boss_server_controller::{Admission, Write};
 use boss_server_objects::builds::is_built;

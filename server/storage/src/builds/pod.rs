@@ -14,7 +14,7 @@ use boss_proto::{
     start_failure::{self, StartFailureKind},
     v1,
 };
-use boss_raft::state::{Outcome, Record, Rejection, View};
+use boss_raft_state::{Outcome, Record, Rejection, View};
 use boss_server_objects::{builds::step_pod_key, derived_pod::prefer_node};
 use futures_util::FutureExt;
 use prost::Message;

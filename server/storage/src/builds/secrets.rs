@@ -9,7 +9,7 @@ use boss_proto::{
     object::Resource,
     v1,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::Write;
 use boss_server_objects::builds::{CREDENTIALS_SUFFIX, SECRETS_SUFFIX};
 

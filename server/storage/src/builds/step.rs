@@ -14,7 +14,7 @@ use boss_proto::{
     snapshots,
     v1::{self, BuildCacheEntrySpec, build_call::Body, step_call},
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_controller::Write;
 use boss_server_objects::builds::{entry_spec, is_pending, step_pod_key};
 use futures_util::{FutureExt, future::BoxFuture};
@@ -145,7 +145,7 @@ impl<'a> Step<'a> {
             inputs: self.snapshots().map(|snapshot| snapshot.image.clone()).collect(),
             ..BuildCacheEntrySpec::default()
         };
-        let random = boss_raft::state::Digest::of(&[Uid::random().as_str().as_bytes()]).to_string();
+        let random = boss_raft_state::Digest::of(&[Uid::random().as_str().as_bytes()]).to_string();
         let metadata = Some(self.builder.new_metadata(format!("{}{random:.8}", prefix.name)));
         let entry = v1::BuildCacheEntry { metadata, spec: Some(spec), ..Default::default() };
         self.builder.engine.store(vec![Write::create(entry)]).await

@@ -18,14 +18,11 @@ use boss_proto::{
     storage_snapshots::{self, Location, Phase},
     v1::{ClaimMove, Node, PersistentVolumeClaim, PodSpec, StorageSnapshot},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{
-        Record, View,
-        feasible::{
-            self,
-            claims::{Claim, ClaimAvailability, requested_bytes},
-        },
+use boss_raft_state::{
+    ApplyVersion, Record, View,
+    feasible::{
+        self,
+        claims::{Claim, ClaimAvailability, requested_bytes},
     },
 };
 use boss_server_controller::{

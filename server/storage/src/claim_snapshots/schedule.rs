@@ -15,7 +15,7 @@ use boss_proto::{
     storage_snapshots::{self, Location, Phase, RETAIN_DEFAULT, SCHEDULED, SNAPSHOT_CLASS},
     v1::{SnapshotPolicy, StorageClass, StorageSnapshot},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Write, events::EventType};
 use boss_server_objects::{
     schedule::Schedule,

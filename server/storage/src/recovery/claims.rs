@@ -13,7 +13,7 @@ use boss_proto::{
     storage_snapshots::captured_at_ms,
     v1::{ClaimOrigin, Node, ObjectReference, PersistentVolumeClaim},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{Write, events::NewEvent};
 use boss_server_objects::{
     nodes::{find_node, is_ready},

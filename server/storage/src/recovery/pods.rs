@@ -15,7 +15,7 @@ use boss_proto::{
     storage_snapshots::{Location, Phase},
     v1::{ObjectMeta, Pod, PodStatus, StorageSnapshot, StorageSnapshotSpec, StorageSnapshotStatus},
 };
-use boss_raft::state::{Record, View, feasible};
+use boss_raft_state::{Record, View, feasible};
 use boss_server_controller::{Write, successors::transfer_dependents};
 use boss_server_objects::{
     derived_pod::{self, Derivation},

@@ -9,10 +9,7 @@ use boss_proto::{
     snapshots::Phase,
     v1::{Object, PodSnapshot, object::Body},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Record, quota::QuotaResource},
-};
+use boss_raft_state::{ApplyVersion, Record, quota::QuotaResource};
 use boss_server_controller::events::{EventType, NewEvent, reference};
 use boss_server_objects::{
     builds,

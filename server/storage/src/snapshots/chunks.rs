@@ -17,7 +17,7 @@ use boss_proto::{
         StorageSnapshotStatus, StorageSource, storage_call::Body,
     },
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_controller::Leader;
 use boss_server_objects::snapshots::lookup::Snapshot;
 use boss_server_registry::bucket::data_keys;

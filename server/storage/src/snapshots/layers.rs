@@ -13,7 +13,7 @@ use boss_proto::{
     snapshots::{self, Phase},
     v1::{self, PodSnapshot, PodSnapshotStatus, snapshot_call::Body},
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::Leader;
 use boss_server_registry::bucket::data_keys;
 use boss_server_sessions::{

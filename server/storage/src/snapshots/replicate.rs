@@ -15,7 +15,7 @@ use boss_proto::{
     storage_snapshots::Location,
     v1::{self, PodSnapshot, SnapshotUids, snapshot_call, storage_call},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 use boss_server_objects::snapshots::{Placement, lookup::Snapshot};
 use boss_server_sessions::{
     Sessions,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use boss_proto::{kind::Kind, lifetime::unix_ms, snapshots::Phase, storage_snapshots::VERIFY};
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft_state::{ApplyVersion, Record};
 use boss_server_objects::snapshots::{
     Placement,
     lookup::{Snapshot, created_ms},

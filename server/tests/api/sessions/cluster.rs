@@ -87,7 +87,7 @@ impl Cluster {
             bucket: None,
             profile: ElectionProfile::Standard,
             reads: boss_raft::ReadMode::default(),
-            apply_version_max: boss_raft::ApplyVersion::NEWEST,
+            apply_version_max: boss_raft_state::ApplyVersion::NEWEST,
             audit: audit::Settings::in_dir(self.dir.path().join(format!("audit-{id}"))),
             log: boss_server::config::LogLimits::default(),
             store: boss_raft::config::Store::default(),

@@ -16,9 +16,8 @@ use boss_proto::{
     raft::v1::{Caller, Command},
     v1::{Object, Pod},
 };
-use boss_raft::{
-    ApplyVersion,
-    state::{Outcome, Position, Record, State, View, apply, rbac::SERVERS_GROUP},
+use boss_raft_state::{
+    ApplyVersion, Outcome, Position, Record, State, View, apply, rbac::SERVERS_GROUP,
 };
 use boss_server_access::sealing::Sealer;
 use boss_server_controller::{

@@ -16,7 +16,7 @@ use boss_proto::{
         ResourceMetricStatus,
     },
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_controller::{
     conditions::{self, DesiredCondition},
     events::EventType,

@@ -7,7 +7,7 @@ use boss_proto::{
     quantity::{Bytes, MilliCpu},
     v1::{MetricTarget, MetricValueStatus, Pod, Resources},
 };
-use boss_raft::state::{
+use boss_raft_state::{
     Record,
     feasible::ResourceAmounts,
     summary::{is_ready, ready_since_ms},

@@ -8,7 +8,7 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{ids::NodeName, v1::PodUsage};
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_sessions::Sessions;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::Semaphore;

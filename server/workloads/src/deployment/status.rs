@@ -4,7 +4,7 @@ use boss_proto::{
     lifetime::unix_ms as millis,
     v1::{Deployment, DeploymentSpec, DeploymentStatus},
 };
-use boss_raft::ApplyVersion;
+use boss_raft_state::ApplyVersion;
 use boss_server_controller::conditions::{self, DesiredCondition, timestamp};
 
 use super::{OwnedSet, rollout::Rollout};

@@ -10,7 +10,7 @@ use boss_proto::{
         ObjectMeta, OwnerReference, ServiceSpec, SliceEndpoint,
     },
 };
-use boss_raft::state::{Digest, Record};
+use boss_raft_state::{Digest, Record};
 use prost::Message;
 
 use crate::pods::controlled_by;

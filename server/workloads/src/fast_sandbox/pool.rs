@@ -2,7 +2,7 @@
 
 use boss_compat::fastpath::resources::Pool;
 use boss_proto::{key::Key, kind::Kind, object::Resource, v1::SandboxPool};
-use boss_raft::state::{Event, View};
+use boss_raft_state::{Event, View};
 use serde_json::json;
 
 use super::{

@@ -9,7 +9,7 @@ use boss_proto::{
     lifetime,
     v1::{ClaimRequest, ObjectMeta, Pod, PodSpec, PodTemplateSpec},
 };
-use boss_raft::state::{Event, Record, View};
+use boss_raft_state::{Event, Record, View};
 use serde_json::json;
 
 use super::{

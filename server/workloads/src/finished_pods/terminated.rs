@@ -1,7 +1,7 @@
 //! Tracks terminated pods by termination time, to find the oldest ones above a limit. Pure.
 
 use boss_proto::key::Key;
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use boss_server_controller::Timers;
 
 use super::belongs_to_job;

@@ -9,7 +9,7 @@ use boss_proto::{
     v1::{IngressSpec, IngressTls},
 };
 use boss_proxy::{BadCertificate, Certificate};
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::sealing::Sealer;
 use boss_server_registry::tls_secrets::Certificates;
 

@@ -10,7 +10,7 @@ use boss_proto::{
     object::Resource,
     v1::{Job, JobStatus, ObjectMeta},
 };
-use boss_raft::state::{Record, annotations::ABSENCE_PROVEN, summary};
+use boss_raft_state::{Record, annotations::ABSENCE_PROVEN, summary};
 use boss_server_objects::jobs::{COMPLETE, FAILED, finished_condition};
 
 use super::{

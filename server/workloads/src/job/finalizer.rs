@@ -2,7 +2,7 @@
 //! controller that removes it from orphaned pods. Pure.
 
 use boss_proto::{key::Key, kind::Kind, v1::ObjectMeta};
-use boss_raft::state::{Event, EventKind, Record, View, summary::JOB_FINALIZER};
+use boss_raft_state::{Event, EventKind, Record, View, summary::JOB_FINALIZER};
 
 use super::{Action, Plan, PlanInput, Workload, is_counted};
 

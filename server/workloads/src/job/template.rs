@@ -5,7 +5,7 @@ use boss_proto::{
     labels,
     v1::{EnvVar, Pod},
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use super::{JobSync, counting::COUNTED, finalizer, pods};
 

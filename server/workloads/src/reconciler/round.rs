@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::kind::Kind;
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_admission::webhooks::{Operation, any_rule_matches};
 use boss_server_objects::scan::scan;
 

@@ -2,7 +2,7 @@
 
 use boss_base::clock::Clock;
 use boss_proto::v1::{Pod, StatefulSet, StatefulSetSpec};
-use boss_raft::state::summary::is_ready;
+use boss_raft_state::summary::is_ready;
 use boss_server_controller::conditions::{self, DesiredCondition};
 use proptest::prelude::*;
 

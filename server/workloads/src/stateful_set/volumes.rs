@@ -15,7 +15,7 @@ use boss_proto::{
         PersistentVolumeClaimVolume, PodSpec, StatefulSetSpec, Volume,
     },
 };
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft_state::{Event, EventKind, Record, View};
 use boss_server_objects::pods::is_active;
 
 use super::{

@@ -15,7 +15,7 @@ use boss_proto::{
     object::Resource,
     v1::{self, ObjectMeta, SigningKeySpec},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Authenticator, flow_control::FlowControl};
 use boss_server_fixtures::registry_of;
 use http::{Request, Response, header::AUTHORIZATION};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use boss_proto::{ids::Revision, manifest, v1::Object};
-use boss_raft::state::Position;
+use boss_raft_state::Position;
 use boss_server_fixtures::registry_of;
 
 use super::*;

@@ -10,7 +10,7 @@ use boss_proto::{
     egress::{Entry, METADATA_V4, METADATA_V6, PRIVATE_V4, PRIVATE_V6},
     v1::{NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
 };
-use boss_raft::state::feasible::selects;
+use boss_raft_state::feasible::selects;
 use ipnet::IpNet;
 
 static METADATA: LazyLock<Vec<IpNet>> = LazyLock::new(|| networks(&[METADATA_V4, METADATA_V6]));

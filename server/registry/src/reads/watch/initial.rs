@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::{ids::Revision, key::Key};
-use boss_raft::state::{HistoricalReadError, Record, View};
+use boss_raft_state::{HistoricalReadError, Record, View};
 
 use super::WatchQuery;
 

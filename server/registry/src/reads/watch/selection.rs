@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use boss_base::bugs::{self, Bug};
 use boss_proto::{selector::Selector, v1::watch_event::Type};
-use boss_raft::state::{Event, EventId, EventKind, Record};
+use boss_raft_state::{Event, EventId, EventKind, Record};
 
 use super::Delivery;
 

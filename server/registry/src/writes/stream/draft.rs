@@ -4,7 +4,7 @@ use boss_proto::{
     limits::{BATCH_BYTES_MAX, COMMAND_OPERATIONS_MAX},
     raft::v1::Operation,
 };
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 use prost::Message;
 
 /// The operations of the entry, in stream order.

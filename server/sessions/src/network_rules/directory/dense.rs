@@ -4,7 +4,7 @@
 use std::{collections::HashMap, net::Ipv4Addr};
 
 use boss_proto::prefix::Prefix;
-use boss_raft::state::Record;
+use boss_raft_state::Record;
 
 use super::Addresses;
 

@@ -12,7 +12,7 @@ use boss_proto::{
     snapshots::{self, FORKED_FROM},
     v1,
 };
-use boss_raft::state::{Record, View};
+use boss_raft_state::{Record, View};
 use boss_server_access::error::Error;
 use boss_server_objects::nodes::is_ready;
 

@@ -11,7 +11,7 @@ use boss_proto::{
     storage_snapshots::{self, Location},
     v1::{self, image_content_call::Body, image_index_request::Action},
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Error};
 use boss_server_objects::{
     SYSTEM_NAMESPACE,

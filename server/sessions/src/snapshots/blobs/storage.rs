@@ -16,7 +16,7 @@ use boss_proto::{
         storage_call::Body,
     },
 };
-use boss_raft::state::View;
+use boss_raft_state::View;
 use boss_server_access::{auth::Identity, error::Error};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;

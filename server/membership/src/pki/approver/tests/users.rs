@@ -8,7 +8,7 @@ use boss_base::{
     tls::{Identity as TlsIdentity, Pem},
 };
 use boss_proto::v1::{Object, ObjectMeta, Revocation, RevocationSpec};
-use boss_raft::state::credentials::Target;
+use boss_raft_state::credentials::Target;
 use boss_server_access::auth::Authenticator;
 use boss_server_fixtures::registry_with;
 use http::HeaderMap;
