@@ -183,7 +183,7 @@ fmt:
 	$(CARGO) fmt --all -- --check
 	$(CARGO) fmt --manifest-path node/wasm/Cargo.toml -- --check
 
-# Check all that is not Rust, or ONLY one part: security, python, javascript or console.
+# Check all that is not Rust, or ONLY one part: layers, security, python, javascript or console.
 lint:
 	./.ci/lint $(ONLY)
 
@@ -207,13 +207,14 @@ ifneq ($(SCREENSHOTS),)
 	$(IN_CONSOLE) && BOSSCTL=$(DEBUG)/bossctl node scripts/screenshots.ts
 endif
 
-# Generate docs/reference and the tables of docs/operate/metrics.md from the code.
+# Generate docs/reference and the alerts of docs/operate/metrics.md from the code.
 reference: deps
 	BOSS_WRITE_REFERENCE=1 $(CARGO) nextest run --locked the_reference_pages_are_up_to_date
 
 # Format, and apply what clippy can repair.
 fix:
 	$(CARGO) clippy --fix --locked --workspace --all-targets --allow-dirty --allow-staged
+	./.ci/layers.py --write
 	$(CARGO) fmt --all
 	$(CARGO) fmt --manifest-path node/wasm/Cargo.toml
 
