@@ -10,6 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 TABLE = ".ci/layers.txt"
 PAGE = "docs/contribute/architecture.md"
+ADVICE = f"move the shared code to a crate that both may use (see {PAGE})"
 DIAGRAM = re.compile(r"```mermaid\n.*?```\n", re.DOTALL)
 # Nearly every crate uses these, so their arrows would hide the others.
 NOT_DRAWN = ("base", "proto")
@@ -71,11 +72,11 @@ def problems(allowed: Graph, forbidden: Graph, actual: Graph, page: str) -> list
         if f"`{crate}`" not in page:
             found.append(f"{PAGE}: add `{crate}` to the table of crates")
         used = reachable(actual, crate)
-        for name in actual.keys() & set(dependencies) - reachable(allowed, crate):
-            found.append(f"{crate} must not use {name}: move the code, or else change {TABLE}")
-        for name in used:
-            if name in forbidden.get(crate, []) or (name in actual and is_for_tests(name) and not is_for_tests(crate)):
-                found.append(f"{crate} must never depend on {name}, even indirectly")
+        banned = {name for name in used if name in actual and is_for_tests(name) and not is_for_tests(crate)}
+        banned |= used & set(forbidden.get(crate, []))
+        found += [f"{crate} must not depend on {name}, even indirectly: {ADVICE}" for name in banned]
+        for name in actual.keys() & set(dependencies) - reachable(allowed, crate) - banned:
+            found.append(f"{crate} is not above {name} in {TABLE}: {ADVICE}, or else change that table")
         found += [f"{TABLE}: remove {name} from the line of {crate}, which does not use it" for name in set(allowed[crate]) - used]
     return sorted(found)
 

@@ -125,7 +125,7 @@ impl TestRegistry {
             .collect()
     }
 
-    /// Updates an object as a user would.
+    /// Updates an object, without admission.
     pub fn edit<T: Resource + Clone + Into<Object>>(
         &mut self,
         name: &str,
