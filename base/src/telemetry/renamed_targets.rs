@@ -37,7 +37,7 @@ mod tests {
             ("boss_server=debug", "boss_node_network", false),
             ("info,boss_server::writes=debug", "boss_server_registry::writes::batching", true),
             ("info,boss_server::writes=debug", "boss_server_registry::reads", false),
-            ("boss_server::controllers=debug", "boss_server_placement::moves", true),
+            ("boss_server::controllers=debug", "boss_server_placement::scheduling", true),
             ("boss_node::network::rules=debug", "boss_node_network::rules", true),
             ("boss_node::network::rules=debug", "boss_node_network::services", false),
             ("debug,boss_node::network=off", "boss_node_network::rules", false),
