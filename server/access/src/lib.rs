@@ -1,7 +1,7 @@
 //! Access control for a server: authentication, flow control, the audit log, the encryption of
 //! Secrets, and the errors with which a request is rejected.
 //!
-//! It knows no service, no admission rule and no controller.
+//! It must not depend on the API services, admission or the controllers.
 
 #![warn(missing_docs)]
 

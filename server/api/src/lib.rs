@@ -1,7 +1,7 @@
 //! The gRPC services, which translate requests into reads and writes, and their results into
 //! responses, and the middleware in front of them.
 //!
-//! It knows no controller and no scheduler.
+//! It must not depend on the controllers or the scheduler.
 
 #![warn(missing_docs)]
 

@@ -2,7 +2,7 @@
 //! in a [`ControllerContext`]: it uses the registry directly, not the API. Each crate of controllers
 //! exports one function, which starts them with a [`Manager`].
 //!
-//! It knows no particular controller, no scheduler, no API service and no gateway.
+//! It must not depend on the controllers, the scheduler, the API services or the gateways.
 
 #![warn(missing_docs)]
 

@@ -1,6 +1,6 @@
 //! The controllers that maintain the registry and the cluster itself.
 //!
-//! It knows neither the scheduler nor the other controller crates.
+//! It must not depend on the scheduler or the other controller crates.
 
 #![warn(missing_docs)]
 

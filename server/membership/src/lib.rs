@@ -2,7 +2,8 @@
 //! first recorded, and then carried out by the membership controller of whichever server is the
 //! leader.
 //!
-//! It also issues certificates and tokens. It knows no node session, service or controller.
+//! It also issues certificates and tokens. It must not depend on node sessions, the API
+//! services or the controllers.
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,8 @@
 //! Runs the scheduler: its control loop, the controllers for moves and node groups, and the services
 //! that explain its decisions.
 //!
-//! This is the only crate that depends on the scheduler. It knows no other controller crate.
+//! This is the only crate that depends on the scheduler. It must not depend on the other
+//! controller crates.
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,8 @@
 //! A server's access to the replicated registry: reads and watches, the write path with its
 //! webhook calls, the writes of controllers, the life cycle log, and the bucket.
 //!
-//! It knows no service and no controller, and reaches the scheduler and the nodes through traits.
+//! It must not depend on the API services or the controllers, and calls the scheduler and the
+//! nodes through traits.
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,7 @@
 //! The sessions that agents hold with this server: node liveness, requests to nodes, and the services
 //! that relay them. The control plane never dials a node.
 //!
-//! It knows no controller and no scheduler.
+//! It must not depend on the controllers or the scheduler.
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,7 @@
 //! The controllers that store sandboxes and restore them: snapshots and their replication, image
 //! builds, expiry and resets, and the recovery after a restore or a lost node.
 //!
-//! It knows neither the scheduler nor the other controller crates.
+//! It must not depend on the scheduler or the other controller crates.
 
 #![warn(missing_docs)]
 

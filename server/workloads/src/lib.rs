@@ -1,6 +1,6 @@
 //! The controllers for workloads, their pods and their Services.
 //!
-//! It knows neither the scheduler nor the other controller crates.
+//! It must not depend on the scheduler or the other controller crates.
 
 #![warn(missing_docs)]
 
