@@ -177,6 +177,12 @@ impl Build {
         Err(Error::Precondition(Detail { message, hint, reason: status.reason }))
     }
 
+    /// Returns the final status, once [`Build::next`] or [`Build::wait`] has reached the end.
+    #[must_use]
+    pub fn final_status(&self) -> Option<&v1::BuildStatus> {
+        self.result.as_ref()
+    }
+
     /// Cancels the build. Its finished steps stay in the cache.
     pub async fn cancel(&self) -> Result<(), Error> {
         let builds = self.client.api::<v1::Build>(&*self.request.namespace);

@@ -1,13 +1,15 @@
 //! Image build conventions shared by servers, agents and clients: phases, names and defaults.
 //! Pure: no I/O.
 
+mod legacy;
+
 use sha2::{Digest, Sha256};
 
 use crate::{
     image::Reference,
     intent::words,
     snapshots,
-    v1::{Build, ImageTag, ImageTagSpec, ObjectMeta},
+    v1::{Build, BuildStatus, ImageTag, ImageTagSpec, ObjectMeta},
 };
 
 /// The path of tunnel streams that carry a `BuildCall`.
@@ -36,6 +38,28 @@ pub const CACHE_ENTRY_PREFIX: &str = "step.";
 pub const STEP_TIMEOUT_SECONDS_DEFAULT: u32 = 3_600;
 /// The default of `spec.ttlSecondsAfterFinished`.
 pub const TTL_SECONDS_DEFAULT: u32 = 3_600;
+
+words! {
+    /// Why a registry refused a build's pull.
+    Cause, "build failure cause" {
+        /// It lacks the image, or hides it from this caller.
+        ImageNotFound = "ImageNotFound",
+        /// It requires other credentials.
+        ImageAccessDenied = "ImageAccessDenied",
+    }
+}
+
+/// Returns the cause of a failed build, if it has one.
+#[must_use]
+pub fn cause(status: &BuildStatus) -> Option<Cause> {
+    status.cause.parse().ok().or_else(|| legacy::cause(&status.message))
+}
+
+/// Returns the exit code of the `RUN` that has failed a build.
+#[must_use]
+pub fn exit_code(status: &BuildStatus) -> Option<i32> {
+    Some(status.exit_code).filter(|code| *code != 0).or_else(|| legacy::exit_code(&status.message))
+}
 
 words! {
     /// The lifecycle phase of a build.
@@ -107,6 +131,21 @@ pub fn new_tag(namespace: &str, image: &str, snapshot: &str) -> Option<ImageTag>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_is_read_from_its_fields_or_else_from_the_message_of_an_older_release() {
+        let read = |exit_code, cause: &str, message: &str| {
+            let (cause, message) = (cause.to_owned(), message.to_owned());
+            let status = BuildStatus { exit_code, cause, message, ..BuildStatus::default() };
+            (super::exit_code(&status), super::cause(&status))
+        };
+        assert_eq!(read(3, "", "reworded"), (Some(3), None));
+        assert_eq!(read(0, "ImageAccessDenied", "reworded").1, Some(Cause::ImageAccessDenied));
+        assert_eq!(read(0, "", "the command exited with code 7: see its output"), (Some(7), None));
+        let missing = "cannot use the image a: the registry has no image a: check the name";
+        assert_eq!(read(0, "", missing), (None, Some(Cause::ImageNotFound)));
+        assert_eq!(read(0, "", "the step ran out of memory"), (None, None));
+    }
 
     #[test]
     fn only_spellings_of_the_same_image_name_share_a_tag() {

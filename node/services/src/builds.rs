@@ -18,7 +18,7 @@ use boss_node_host::disk::{Item, Scope, Store};
 use boss_node_images::Images;
 use boss_node_runtime as runtime;
 use boss_proto::{
-    builds::INPUT_UNAVAILABLE,
+    builds::{Cause, INPUT_UNAVAILABLE},
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body},
 };
@@ -239,9 +239,14 @@ impl Store for Builds {
 }
 
 fn failure(error: Error) -> v1::BuildAnswer {
-    use boss_node_images::Error::{OverQuota, TooLarge};
+    use boss_node_images::Error::{Denied, NoSuchImage, OverQuota, TooLarge};
     let reason =
         if let Error::InputUnavailable(_) = error { INPUT_UNAVAILABLE } else { "NodeError" };
+    let cause = match error {
+        Error::Store(NoSuchImage { .. }) => Cause::ImageNotFound.to_string(),
+        Error::Store(Denied { .. }) => Cause::ImageAccessDenied.to_string(),
+        _ => String::new(),
+    };
     let message = match error {
         Error::Store(
             TooLarge { bytes_max } | OverQuota(boss_proto::quantity::Bytes(bytes_max)),
@@ -250,7 +255,7 @@ fn failure(error: Error) -> v1::BuildAnswer {
         ),
         error => error.to_string(),
     };
-    v1::BuildAnswer { reason: reason.to_owned(), message, ..Default::default() }
+    v1::BuildAnswer { reason: reason.to_owned(), message, cause, ..Default::default() }
 }
 
 fn is_file_name(name: &str) -> bool {

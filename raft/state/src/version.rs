@@ -125,6 +125,9 @@ pub(super) const WARM_SANDBOXES: ApplyVersion = ApplyVersion(17);
 /// drop them.
 const REQUEST_FIELDS: ApplyVersion = ApplyVersion(18);
 
+/// Since this version a failed build has an exit code and a cause. Older servers would drop them.
+const BUILD_CAUSES: ApplyVersion = ApplyVersion(19);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -133,7 +136,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = REQUEST_FIELDS;
+    pub const NEWEST: Self = BUILD_CAUSES;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -162,6 +165,8 @@ impl ApplyVersion {
     pub const WITH_QUEUES: Self = QUEUES;
     /// The first version with `spec.moveRequest` and `spec.recovery.storageSnapshot`.
     pub const WITH_REQUEST_FIELDS: Self = REQUEST_FIELDS;
+    /// The first version with `status.exitCode` and `status.cause` of builds.
+    pub const WITH_BUILD_CAUSES: Self = BUILD_CAUSES;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

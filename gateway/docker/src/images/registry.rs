@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::{body::Body, response::Response};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use boss_proto::{
+    builds::{self, Cause},
     image::{Credentials, Reference},
     v1,
 };
@@ -50,8 +51,11 @@ pub(super) async fn pull(
         json!({ "status": format!("Pulling from {}", name.repository()), "id": name.version() });
     let engine = engine.clone();
     let mut pulling = async move {
-        let stored = store::store(&engine, request, std::slice::from_ref(&name)).await;
-        let (_, is_new) = stored.map_err(|error| pull_error(&name, error))?;
+        let mut guard = store::start(&engine, request).await?;
+        let stored = guard.finish(std::slice::from_ref(&name)).await;
+        let cause = guard.build.final_status().and_then(builds::cause);
+        drop(guard);
+        let (_, is_new) = stored.map_err(|error| pull_error(&name, cause, error))?;
         report_pull(&engine, &name, is_new).await
     }
     .boxed();
@@ -74,17 +78,15 @@ async fn report_pull(engine: &Engine, name: &Reference, is_new: bool) -> Result<
 }
 
 /// Clients recognize a missing image by the status code and by these words.
-fn pull_error(name: &Reference, error: Error) -> Error {
+fn pull_error(name: &Reference, cause: Option<Cause>, error: Error) -> Error {
     let name = names::familiar(name);
-    if error.message.contains("the registry has no image") {
-        Error::not_found(format!("No such image: {name}: manifest unknown: {error}"))
-    } else if error.message.contains("refuses access to") {
-        Error::not_found(format!(
+    Error::not_found(match cause {
+        Some(Cause::ImageNotFound) => format!("No such image: {name}: manifest unknown: {error}"),
+        Some(Cause::ImageAccessDenied) => format!(
             "pull access denied for {name}, repository does not exist or may require 'docker login': {error}"
-        ))
-    } else {
-        error
-    }
+        ),
+        None => return error,
+    })
 }
 
 pub(super) async fn push(

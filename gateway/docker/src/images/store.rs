@@ -66,14 +66,19 @@ pub(super) fn request(engine: &Engine, platform: Option<&str>) -> Result<Box<Bui
     Ok(request)
 }
 
+/// Starts the Build that stores the source of the request.
+pub(super) async fn start(engine: &Engine, mut request: Box<BuildRequest>) -> Result<BuildGuard> {
+    request.spec.ttl_seconds_after_finished = Some(UNTAGGED_TTL_SECONDS);
+    BuildGuard::start(engine, request).boxed().await
+}
+
 /// Stores the source of the request under these names. Also returns whether one of them is new.
 pub(super) async fn store(
     engine: &Engine,
-    mut request: Box<BuildRequest>,
+    request: Box<BuildRequest>,
     names: &[Reference],
 ) -> Result<(Image, bool)> {
-    request.spec.ttl_seconds_after_finished = Some(UNTAGGED_TTL_SECONDS);
-    let mut guard = BuildGuard::start(engine, request).boxed().await?;
+    let mut guard = start(engine, request).await?;
     let (image, is_new) = guard.finish(names).await?;
     guard.is_kept = names.is_empty();
     Ok((image, is_new))

@@ -157,8 +157,11 @@ impl Builder {
     }
 
     fn failed_status(&self, failure: Failure) -> BuildStatus {
-        let Failure { reason, message, mut line, debug_image, .. } = failure;
+        let Failure { reason, message, mut line, debug_image, exit_code, cause, .. } = failure;
         let mut status = self.status(Phase::Failed);
+        if self.engine.stores_causes() {
+            (status.exit_code, status.cause) = (exit_code, cause);
+        }
         for step in &mut status.steps {
             step.message.clear();
             if step.phase == StepPhase::Running.as_str() {

@@ -144,8 +144,15 @@ impl Engine {
         match answer.reason.as_str() {
             "" => Ok(answer),
             INPUT_UNAVAILABLE => Err(Failure::transient(INPUT_UNAVAILABLE, &answer.message)),
-            _ => Err(Failure::new("StepFailed", &answer.message)),
+            _ => {
+                Err(Failure { cause: answer.cause, ..Failure::new("StepFailed", &answer.message) })
+            }
         }
+    }
+
+    /// Whether all servers store the exit code and the cause of a failure.
+    pub(super) fn stores_causes(&self) -> bool {
+        self.view().apply_version() >= boss_raft_state::ApplyVersion::WITH_BUILD_CAUSES
     }
 
     /// Sends a snapshot request to a node.

@@ -1,5 +1,6 @@
 //! The reason why a build has failed.
 
+use boss_proto::v1::BuildCacheEntrySpec;
 use boss_raft_state::Outcome;
 
 /// Messages can quote a Dockerfile or a registry, and must fit into a status.
@@ -12,6 +13,8 @@ pub(super) struct Failure {
     pub(super) message: String,
     pub(super) line: u32,
     pub(super) debug_image: String,
+    pub(super) exit_code: i32,
+    pub(super) cause: String,
     /// Whether the cluster is at fault, so that another attempt may succeed.
     pub(super) is_transient: bool,
 }
@@ -24,6 +27,11 @@ impl Failure {
 
     pub(super) fn transient(reason: &'static str, message: impl AsRef<str>) -> Self {
         Self { is_transient: true, ..Self::new(reason, message) }
+    }
+
+    /// Describes the step of a cache entry that has failed.
+    pub(super) fn of_step(spec: &BuildCacheEntrySpec, debug_image: String) -> Self {
+        Self { debug_image, exit_code: spec.exit_code, ..Self::new("StepFailed", &spec.failure) }
     }
 
     pub(super) fn interrupted(cause: impl std::fmt::Display) -> Self {

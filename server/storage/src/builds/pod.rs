@@ -66,7 +66,10 @@ impl Step<'_> {
         };
         match result {
             Err(failure) if failure.is_transient => return Err(failure),
-            Err(failure) => spec.failure = failure.message,
+            Err(failure) => {
+                spec.exit_code = if engine.stores_causes() { failure.exit_code } else { 0 };
+                spec.failure = failure.message;
+            }
             Ok(()) => {}
         }
         Ok(())
@@ -256,18 +259,21 @@ fn exit_of(pod: &v1::Pod) -> Option<Result<(), Failure>> {
                 "the command was terminated by SIGTERM: if its node was shut down, build again"
                     .to_owned()
             }
-            Some(exit) if exit.exit_code == SIGKILL_EXIT_CODE => format!(
-                "the command exited with code {SIGKILL_EXIT_CODE}: see its output; a node also kills a step whose cache mount fills its disk"
-            ),
-            Some(exit) => {
-                format!("the command exited with code {}: see its output", exit.exit_code)
-            }
+            Some(exit) => return Some(Err(command_failure(exit.exit_code))),
             None => return Some(Err(Failure::interrupted(detail))),
         },
         (_, PodPhase::Pending) => sidecar_failure(pod)?,
         _ => return None,
     };
     Some(Err(Failure::new("StepFailed", message)))
+}
+
+fn command_failure(exit_code: i32) -> Failure {
+    let mut message = format!("the command exited with code {exit_code}: see its output");
+    if exit_code == SIGKILL_EXIT_CODE {
+        message.push_str("; a node also kills a step whose cache mount fills its disk");
+    }
+    Failure { exit_code, ..Failure::new("StepFailed", message) }
 }
 
 /// Describes an injected container that keeps the step from starting.

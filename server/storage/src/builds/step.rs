@@ -181,6 +181,7 @@ impl<'a> Step<'a> {
         spec.size = Bytes(bytes).to_string();
         // A short step ends before its node notices the excess.
         if let Some(limit) = self.disk_limit().filter(|limit| bytes > limit.0) {
+            spec.exit_code = 0;
             spec.failure = format!(
                 "the step exceeded its disk limit of {limit}: write less, or raise the limit"
             );
@@ -189,10 +190,7 @@ impl<'a> Step<'a> {
         if !spec.failure.is_empty() && !eviction::fits(&engine.view(), &entry.key.namespace, bytes)
         {
             // The command's failure matters more than its debug snapshot.
-            return Err(Failure {
-                debug_image: self.parent.image.clone(),
-                ..Failure::new("StepFailed", &spec.failure)
-            });
+            return Err(Failure::of_step(&spec, self.parent.image.clone()));
         }
         let mut writes = vec![cache::update(entry, spec, engine.now_ms())];
         writes.extend(engine.get(&step_pod_key(entry)).map(|pod| Write::delete(&pod)));
@@ -254,7 +252,7 @@ impl<'a> Step<'a> {
             Some(snapshot) if spec.failure.is_empty() => snapshot,
             saved => {
                 let debug_image = saved.as_ref().unwrap_or(&self.parent).image.clone();
-                return Err(Failure { debug_image, ..Failure::new("StepFailed", &spec.failure) });
+                return Err(Failure::of_step(&spec, debug_image));
             }
         };
         let now_ms = self.builder.engine.now_ms();

@@ -4,7 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
 use boss_client::build::BuildEvent;
-use boss_proto::{builds::StepPhase, image::Reference, v1};
+use boss_proto::{
+    builds::{self, StepPhase},
+    image::Reference,
+    v1,
+};
 use futures_util::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
 
@@ -119,8 +123,7 @@ impl Printer {
 
     /// Describes a `RUN` that has exited with an error. The docker CLI exits with the same code.
     fn command_failure(&self) -> Option<Value> {
-        let rest = self.status.message.strip_prefix("the command exited with code ")?;
-        let code: i32 = rest.split(':').next()?.parse().ok()?;
+        let code = builds::exit_code(&self.status)?;
         let step =
             self.status.steps.iter().find(|step| step.phase == StepPhase::Failed.as_str())?;
         let command = step.text.strip_prefix("RUN ")?;

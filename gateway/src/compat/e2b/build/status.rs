@@ -9,7 +9,7 @@ use boss_client::{
 };
 use boss_compat::pods;
 use boss_proto::{
-    builds::{Phase, StepPhase},
+    builds::{self, Phase, StepPhase},
     lifetime, v1,
 };
 use http::StatusCode;
@@ -115,9 +115,7 @@ impl Report {
         let failed = steps.iter().position(|step| step.phase == StepPhase::Failed.as_str());
         let last =
             failed.and_then(|index| self.output.get(&index)).map_or("", |output| &output.last_line);
-        let code = message
-            .split_once("exited with code ")
-            .and_then(|(_, rest)| rest.split(|next: char| !next.is_ascii_digit()).next());
+        let code = builds::exit_code(&self.status);
         let message =
             code.map_or_else(|| message.clone(), |code| format!("exit status {code}: {last}"));
         json!({ "message": message, "step": step_at(&self.dockerfile, *line).0 })
