@@ -201,6 +201,7 @@ impl Error {
     }
 
     fn decode(code: Code, message: &str, info: ErrorInfo) -> Self {
+        crate::error_info::record(&info);
         let detail = Detail { message: message.to_owned(), hint: info.hint, reason: info.reason };
         let current = Revision(info.current_revision);
         let field = info.field;

@@ -60,10 +60,25 @@ pub(super) async fn create(api: &Api, client: &Client, pod: v1::Pod) -> Result<P
     let client = client.clone();
     let tasks = api.tasks().clone();
     api.tasks().spawn("create sandbox", OnExit::Log, async move {
-        let sandbox = Sandbox::create(&client, pod).await;
+        let sandbox = overload_at_pod_count(Box::pin(Sandbox::create(&client, pod))).await;
         let _ = created.send(sandbox.map(|new| PodGuard::new(new, &tasks)));
     });
     received.await.map_err(|_| Error::Cancelled)?
+}
+
+/// Runs a request that creates pods, and reports an exceeded quota `count/pods` as an overload. That
+/// quota also counts queued pods, so the client must retry instead of waiting in the queue.
+pub(super) async fn overload_at_pod_count<T>(
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    match boss_client::with_error_info(request).await {
+        (Err(Error::Api(ApiError::Precondition(detail))), Some(info))
+            if detail.reason == "QUOTA_EXCEEDED" && info.field == "count/pods" =>
+        {
+            Err(Error::Api(ApiError::Overloaded(detail)))
+        }
+        (result, _) => result,
+    }
 }
 
 /// Rejects limits that exceed every node. Limits are not reserved, so the scheduler would not

@@ -10,6 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import e2b
 
 QUOTA = "{apiVersion: boss.dev/v1, kind: ResourceQuota, metadata: {name: two}, spec: {hard: {limits.cpu: 4}}}"
+COUNT_QUOTA = (
+    "{apiVersion: boss.dev/v1, kind: ResourceQuota, metadata: {name: counts},"
+    " spec: {hard: {count/pods: 2, count/podsnapshots: 1}}}"
+)
 
 
 def bossctl(*args: str, text: str | None = None) -> str:
@@ -56,6 +60,16 @@ class Waiting(FullQuota):
         for call in e2b.Sandbox.create, self.second.connect:
             self.assertRaisesRegex(Exception, "(?i)timed? ?out", call, request_timeout=1)
             self.wait_for_queue()
+
+    def test_only_the_quota_on_the_number_of_pods_is_a_rate_limit(self) -> None:
+        bossctl("apply", "-f", "-", text=COUNT_QUOTA)
+        self.addCleanup(bossctl, "delete", "resourcequota", "counts")
+        for call in e2b.Sandbox.create, self.first.fork:
+            self.assertRaisesRegex(e2b.RateLimitException, "count/pods:", call, request_timeout=5)
+        self.first.create_snapshot()
+        with self.assertRaisesRegex(e2b.SandboxException, "count/podsnapshots") as refused:
+            self.first.create_snapshot(request_timeout=5)
+        self.assertNotIsInstance(refused.exception, e2b.RateLimitException)
 
 
 class Timeout(FullQuota):

@@ -101,12 +101,6 @@ impl From<Error> for Problem {
             Error::Api(ApiError::Overloaded(detail)) if detail.reason == "QUEUE_DEADLOCK" => {
                 StatusCode::CONFLICT
             }
-            // The queue counts toward this quota, so the request cannot wait for it.
-            Error::Api(ApiError::Precondition(detail))
-                if detail.reason == "QUOTA_EXCEEDED" && detail.message.contains("count/pods") =>
-            {
-                StatusCode::TOO_MANY_REQUESTS
-            }
             Error::NotRunning(_) | Error::Suspended(_) => StatusCode::CONFLICT,
             Error::Infrastructure(_) => StatusCode::NOT_FOUND,
             Error::TimedOut(_) => StatusCode::GATEWAY_TIMEOUT,

@@ -363,14 +363,12 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
     let seconds = create::lifetime_seconds(timeout)?;
     let source = find(call, id).await?;
     let options = fork_options(&source.pod, seconds);
-    let forks = match source
-        .sandbox
-        .fork_with(count, &ForkOptions { memory: true, ..options.clone() })
-        .await
-    {
-        Err(error) if lacks_memory_snapshots(&error) => {
-            source.sandbox.fork_with(count, &options).await?
-        }
+    let fork = async |memory| {
+        let options = ForkOptions { memory, ..options.clone() };
+        pods::overload_at_pod_count(source.sandbox.fork_with(count, &options).boxed()).await
+    };
+    let forks = match fork(true).await {
+        Err(error) if lacks_memory_snapshots(&error) => fork(false).await?,
         forks => forks?,
     };
     let guards: Vec<_> =

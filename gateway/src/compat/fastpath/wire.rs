@@ -84,6 +84,9 @@ fn code_of(error: &ApiError) -> Code {
         ApiError::Precondition(_) => Code::FailedPrecondition,
         ApiError::Forbidden(_) => Code::PermissionDenied,
         ApiError::Unauthenticated(_) => Code::Unauthenticated,
+        ApiError::Overloaded(detail) if detail.reason == "QUOTA_EXCEEDED" => {
+            Code::FailedPrecondition
+        }
         ApiError::Overloaded(_) => Code::ResourceExhausted,
         ApiError::Unavailable(_) | ApiError::Timeout(_) => Code::Unavailable,
         _ => Code::Internal,
