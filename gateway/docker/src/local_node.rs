@@ -52,11 +52,24 @@ pub(crate) async fn require(
     Ok(nodes)
 }
 
-/// Whether admission refuses this field of a new pod. The real request reports all other problems.
-pub(crate) async fn is_denied(engine: &Engine, pod: &v1::Pod, field: &str) -> bool {
+/// Whether admission refuses this field, which `candidate` adds to `pod`. The real request reports all
+/// other problems.
+pub(crate) async fn is_denied(
+    engine: &Engine,
+    pod: &v1::Pod,
+    candidate: &v1::Pod,
+    field: &str,
+) -> bool {
     let options = WriteOptions { dry_run: true, ..Default::default() };
-    let admitted = Box::pin(engine.client.create_with(pod.clone().into_object(), &options));
-    admitted.await.is_err_and(|error| Error::from(error).message.contains(field))
+    let admit = async |pod: &v1::Pod| {
+        Box::pin(engine.client.create_with(pod.clone().into_object(), &options)).await.err()
+    };
+    match admit(candidate).await {
+        Some(ApiError::Invalid { field: path, .. }) => path.split('.').any(|name| name == field),
+        // A policy names no field.
+        Some(ApiError::Forbidden(_)) => !matches!(admit(pod).await, Some(ApiError::Forbidden(_))),
+        _ => false,
+    }
 }
 
 pub(crate) fn hostname() -> String {

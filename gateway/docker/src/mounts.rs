@@ -203,7 +203,7 @@ async fn add_host_paths(engine: &Engine, pod: &mut v1::Pod, binds: &Mounts) -> R
         Err(error) if error.status == StatusCode::BAD_REQUEST => return Ok(false),
         found => drop(found?),
     }
-    if local_node::is_denied(engine, &candidate, "hostPath").await {
+    if local_node::is_denied(engine, pod, &candidate, "hostPath").await {
         return Ok(false);
     }
     *pod = *candidate;

@@ -93,7 +93,7 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
             });
         }
     }
-    if !local_node::is_denied(engine, &candidate, "hostPort").await {
+    if !local_node::is_denied(engine, &container.pod, &candidate, "hostPort").await {
         container.pod = candidate;
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, RwLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -50,6 +50,8 @@ struct SelfTests {
     started: AtomicU64,
     /// The sequence number and result of the latest self-test.
     latest: Mutex<Option<(u64, v1::Provider)>>,
+    /// Whether the provider has no report of a self-test yet.
+    is_starting: AtomicBool,
     /// Triggers the next check early.
     is_due: Notify,
 }
@@ -129,20 +131,27 @@ impl Providers {
     /// its restart policy.
     pub(crate) fn is_starting_for(&self, pod: &v1::Pod) -> bool {
         let is_bound = |report: &v1::Provider| bound_provider(pod) == Some(report.name.as_str());
-        self.reports().iter().any(|report| report.reason == STARTING && is_bound(report))
+        self.reports().iter().any(|report| self.is_starting(report) && is_bound(report))
     }
 
     /// Like [`Self::is_starting_for`], but also for a pod whose binding names no provider.
     pub(crate) fn awaits_self_test(&self, pod: &v1::Pod) -> bool {
         self.reports()
             .iter()
-            .any(|report| report.reason == STARTING && is_allowed(pod, &report.name))
+            .any(|report| self.is_starting(report) && is_allowed(pod, &report.name))
+    }
+
+    fn is_starting(&self, report: &v1::Provider) -> bool {
+        let tests = self.self_tests.get(&report.name);
+        tests.is_some_and(|tests| tests.is_starting.load(Ordering::SeqCst))
     }
 
     async fn probe_only(&self, should_probe: fn(&str) -> bool) {
         let mut reports = Vec::new();
         for runtime in &self.runtimes {
-            reports.push(if should_probe(runtime.description().name()) {
+            let name = runtime.description().name();
+            self.self_tests[name].is_starting.store(!should_probe(name), Ordering::SeqCst);
+            reports.push(if should_probe(name) {
                 self.self_test(&**runtime).await
             } else {
                 runtime
@@ -194,7 +203,7 @@ impl Providers {
     async fn check(&self, runtime: &dyn Runtime) {
         let published =
             self.reports().into_iter().find(|report| report.name == runtime.description().name());
-        let Some(published) = published.filter(|report| report.reason != STARTING) else { return };
+        let Some(published) = published.filter(|report| !self.is_starting(report)) else { return };
         let latest = self.self_tests[runtime.description().name()].latest.lock().await.clone();
         let Some((_, latest)) = latest else { return };
         if !published.healthy
@@ -314,6 +323,9 @@ impl Providers {
         if let Some(report) = reports.iter_mut().find(|report| report.name == new_report.name) {
             if new_report.healthy && !report.healthy {
                 tracing::info!(provider = new_report.name, "provider is healthy");
+            }
+            if let Some(tests) = self.self_tests.get(&new_report.name) {
+                tests.is_starting.store(false, Ordering::SeqCst);
             }
             *report = new_report;
         }

@@ -90,14 +90,13 @@ pub(super) async fn switch(dir: &Path, session: &Session) -> Result<Exit, Failur
         let hint = format!("bossctl certs rotate-ca begin --dir {}", dir.display());
         return Err(Failure::bad_input(ACTION, reason).with_hint(hint));
     }
-    let alarms: Vec<&String> =
-        trust.status.alarms.iter().filter(|alarm| alarm.contains(&next.id)).collect();
-    // Servers of earlier releases word the alarm differently.
-    let is_trust_alarm =
-        |alarm: &str| alarm.contains("does not trust") || alarm.contains("does not believe");
-    if let Some(alarm) = alarms.iter().find(|alarm| is_trust_alarm(alarm)) {
+    let status = session.client.cluster_status().await;
+    let servers = status.map_err(|error| Failure::from_client(ACTION, &error))?.servers;
+    let mut reachable = servers.iter().filter(|server| server.role != "unreachable");
+    if let Some(server) = reachable.find(|server| !server.authorities.contains(&next.id)) {
+        let reason = format!("server {} does not trust CA {} yet", server.id, next.id);
         return Err(
-            Failure::bad_input(ACTION, alarm).with_hint("run the command again in a moment")
+            Failure::bad_input(ACTION, reason).with_hint("run the command again in a moment")
         );
     }
     cluster.distribute_next_key()?;

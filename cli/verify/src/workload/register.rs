@@ -242,18 +242,14 @@ fn outcome_of(result: Result<RegisterResponse, Status>, action: &Action) -> Oper
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the tests construct server errors")]
 mod tests {
-    use tonic::Code;
-
     use super::*;
+    use crate::workload::retry::tests::unauthenticated;
 
     #[test]
     fn a_read_rejected_due_to_clock_skew_is_transient() {
-        let read = |problem: &str| {
-            outcome_of(Err(Status::new(Code::Unauthenticated, problem)), &Action::Read)
-        };
-        assert!(matches!(read("the token is not valid yet"), OperationOutcome::NoEffect(_)));
-        assert!(matches!(read("the token's signature is invalid"), OperationOutcome::Refused(_)));
+        let read = |reason| outcome_of(Err(unauthenticated(reason)), &Action::Read);
+        assert!(matches!(read("CREDENTIALS_NOT_YET_VALID"), OperationOutcome::NoEffect(_)));
+        assert!(matches!(read("UNAUTHENTICATED"), OperationOutcome::Refused(_)));
     }
 }

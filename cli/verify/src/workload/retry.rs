@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use boss_client::Error;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     api::{Api, error_info},
@@ -77,9 +77,7 @@ pub fn classify(status: &Status) -> RequestFailure {
 /// cause.
 #[must_use]
 pub fn is_clock_rejection(status: &Status) -> bool {
-    let contains = |text| status.message().contains(text);
-    status.code() == Code::Unauthenticated
-        && (contains("is not valid yet") || contains("has expired"))
+    matches!(&*error_info(status).reason, "CREDENTIALS_EXPIRED" | "CREDENTIALS_NOT_YET_VALID")
 }
 
 /// Sends a request to each server in turn until one responds. Its request ID makes the retries
@@ -116,18 +114,29 @@ pub async fn with_retries<T>(
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the tests construct server errors")]
-mod tests {
+pub(super) mod tests {
+    use prost::Message;
+    use tonic::{Code, metadata::MetadataValue};
+
     use super::*;
+
+    pub(in crate::workload) fn unauthenticated(reason: &str) -> Status {
+        let info = boss_proto::v1::ErrorInfo { reason: reason.to_owned(), ..Default::default() };
+        let mut status = Status::new(Code::Unauthenticated, "any wording");
+        let info = MetadataValue::from_bytes(&info.encode_to_vec());
+        status.metadata_mut().insert_bin("boss-error-bin", info);
+        status
+    }
 
     /// A server that starts with its clock behind has verified no token yet, so it considers every
     /// token not yet valid.
     #[test]
     fn a_rejection_due_to_clock_skew_is_transient() {
-        for message in ["the token is not valid yet", "the token has expired"] {
-            let status = Status::new(Code::Unauthenticated, message);
+        for reason in ["CREDENTIALS_NOT_YET_VALID", "CREDENTIALS_EXPIRED"] {
+            let status = unauthenticated(reason);
             assert!(matches!(classify(&status), RequestFailure::NoEffect(_)), "{status}");
         }
-        let bad_signature = Status::new(Code::Unauthenticated, "the signature is not good");
+        let bad_signature = unauthenticated("UNAUTHENTICATED");
         assert!(matches!(classify(&bad_signature), RequestFailure::Refused(_)));
     }
 }
