@@ -3,6 +3,7 @@
 
 use crate::{
     hibernation,
+    lifetime::HIBERNATED_CONDITION,
     v1::{Condition, ImageContent, Pod, PodSnapshot},
 };
 
@@ -10,14 +11,16 @@ use crate::{
 pub const CONSENT: &str = "boss.dev/allow-inode-changes";
 /// The annotation that marks a hibernation as automatic, as `CAUSE/UID/GENERATION`.
 pub const AUTOMATIC: &str = "boss.dev/automatic-hibernation";
-/// The condition of a hibernated pod that lists such files, and the reason of a move that they stop.
+/// The condition that lists such files after a hibernation, also a failed one, and the reason of a
+/// move that they stop.
 pub const IN_USE: &str = "InodesInUse";
 /// The reason of [`IN_USE`] if a file is on a tmpfs, which no wake gives its inode numbers back.
 pub const ON_TMPFS: &str = "OpenOnTmpfs";
 /// The condition of a restored pod that lists the files with new inode numbers, and the reason of
 /// the event about them.
 pub const CHANGED: &str = "InodesChanged";
-/// Precedes the list of such files in the message of a failed hibernation.
+/// Precedes the list of such files in the message of a failed hibernation. Agents and clients up to
+/// 0.5.0 have no other signal, so it must not be reworded.
 pub const STILL_IN_USE: &str = "the pod keeps running, with InodesInUse";
 /// The field manager with which a drain requests its moves.
 pub const DRAIN_FIELD_MANAGER: &str = "bossctl-drain";
@@ -68,6 +71,15 @@ pub fn refusal(files: &str) -> String {
 pub fn obstacle(pod: &Pod) -> Option<String> {
     let files = condition(pod, IN_USE).filter(|_| hibernation::is_hibernated(pod))?;
     (!has_consent(pod)).then(|| refusal(&files.message))
+}
+
+/// Whether the pod's last hibernation has failed, and has left it running with such files.
+#[must_use]
+pub fn are_still_in_use(pod: &Pod) -> bool {
+    let failure = condition(pod, HIBERNATED_CONDITION).filter(|found| found.status == "False");
+    failure.is_some_and(|failure| {
+        condition(pod, IN_USE).is_some() || failure.message.contains(STILL_IN_USE)
+    })
 }
 
 /// Marks the update that hibernates the pod as automatic. The mark does not apply to later ones.

@@ -301,6 +301,7 @@ impl Engine {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let must_terminate = pod.must_terminate();
         let is_multi_container = pod.containers.len() > 1;
+        pod.hibernation.clear_inodes_in_use();
         let container = &mut pod.containers[index];
         container.running = None;
         container.probe_guard = None;

@@ -41,12 +41,26 @@ use super::{
 
 const PROCESSES_LOST: &str = "ProcessesLost";
 
+/// Why a pod was not hibernated.
+#[derive(Debug)]
+pub(crate) struct SaveFailure {
+    message: String,
+    /// The open files whose inode numbers the pod still relies on.
+    inodes_in_use: Option<String>,
+}
+
+impl From<String> for SaveFailure {
+    fn from(message: String) -> Self {
+        Self { message, inodes_in_use: None }
+    }
+}
+
 /// The engine's state for a pod's hibernation.
 #[derive(Default)]
 pub(crate) struct HibernationState {
     stage: Stage,
     /// Why the pod was not hibernated, with the generation that asked for it.
-    save_failure: Option<(u32, String)>,
+    save_failure: Option<(u32, SaveFailure)>,
     /// Why the last fetch or restore has failed.
     restore_failure: Option<String>,
     /// The number of consecutive such failures.
@@ -78,7 +92,7 @@ enum Stage {
 /// A message from a hibernation task.
 #[derive(Debug)]
 pub(crate) enum HibernationEvent {
-    Saved(Result<(), String>),
+    Saved(Result<(), SaveFailure>),
     Fetched(Result<(), String>),
     BackoffElapsed,
 }
@@ -92,6 +106,13 @@ impl HibernationState {
     /// Whether the pod's files must be left alone, because saved memory depends on them.
     pub(super) fn holds_files(&self) -> bool {
         self.stage != Stage::Awake
+    }
+
+    /// Forgets the open files that a failed hibernation has found, because their processes have exited.
+    pub(super) fn clear_inodes_in_use(&mut self) {
+        if let Some((_, failure)) = &mut self.save_failure {
+            failure.inodes_in_use = None;
+        }
     }
 }
 
@@ -159,7 +180,7 @@ impl Engine {
             (Some(RunState::Hibernated), Stage::Awake) if !has_failed => match next_step(pod) {
                 SaveStep::Wait => {}
                 SaveStep::Save(indexes) => self.save(uid, &indexes),
-                SaveStep::Refuse(cause) => self.fail_save(uid, cause),
+                SaveStep::Refuse(cause) => self.fail_save(uid, cause.into()),
             },
             (Some(RunState::Stopped), Stage::Hibernated) if pod.phase() == Phase::Halted => {
                 if let Some(Err(error)) = checkpoint(pod).map(|checkpoint| checkpoint.discard()) {
@@ -207,7 +228,8 @@ impl Engine {
                 };
                 saved.map_err(|error| error.to_string())
             };
-            let mut saved = inodes::check_idle(desired.as_deref(), &*runtime, &ids).await;
+            let checked = inodes::check_idle(desired.as_deref(), &*runtime, &ids).await;
+            let mut saved = checked.map_err(SaveFailure::from);
             if saved.is_ok()
                 && let Err(cause) = save.await
             {
@@ -218,12 +240,12 @@ impl Engine {
         });
     }
 
-    fn fail_save(&mut self, uid: &Uid, message: String) {
+    fn fail_save(&mut self, uid: &Uid, failure: SaveFailure) {
         let (Some(desired), Some(pod)) = (self.desired.get(uid), self.pods.get_mut(uid)) else {
             return;
         };
         if is_requested(desired) {
-            pod.hibernation.save_failure = Some((requesting_generation(desired), message));
+            pod.hibernation.save_failure = Some((requesting_generation(desired), failure));
         }
         self.report(uid);
     }
@@ -231,7 +253,7 @@ impl Engine {
     pub(super) fn handle_hibernation(&mut self, uid: &Uid, event: HibernationEvent) {
         match event {
             HibernationEvent::Saved(Ok(())) => self.halt_with_checkpoint(uid),
-            HibernationEvent::Saved(Err(message)) => self.continue_unsaved(uid, message),
+            HibernationEvent::Saved(Err(failure)) => self.continue_unsaved(uid, failure),
             HibernationEvent::Fetched(result) => self.finish_import(uid, result),
             HibernationEvent::BackoffElapsed => {
                 let Some(pod) = self.pods.get_mut(uid) else { return };
@@ -245,9 +267,9 @@ impl Engine {
     }
 
     /// Goes on with a pod that was not saved. Its containers may have exited meanwhile.
-    fn continue_unsaved(&mut self, uid: &Uid, message: String) {
+    fn continue_unsaved(&mut self, uid: &Uid, failure: SaveFailure) {
         self.set_stage(uid, Stage::Awake);
-        self.fail_save(uid, message);
+        self.fail_save(uid, failure);
         for index in 0..self.pods.get(uid).map_or(0, |pod| pod.containers.len()) {
             let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.pod_phase.is_none()) else {
                 return;

@@ -116,6 +116,7 @@ impl Pod {
     /// Records that no container runs. The messages about their exits may still be queued, but the
     /// status of a stopped pod must have the exit codes.
     pub(crate) fn mark_stopped(&mut self) {
+        self.hibernation.clear_inodes_in_use();
         for container in &mut self.containers {
             let id = SandboxId::new(&self.uid, container.attempt);
             let runtime = container.running.take().and(self.runtime.as_ref());

@@ -11,7 +11,7 @@ use boss_client::{
 use boss_proto::{
     hibernation::{last_move, run_state},
     inodes,
-    intent::{RunState, SandboxClass},
+    intent::{Reason, RunState, SandboxClass},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -85,10 +85,6 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
     let key = key_of(pod);
     let name = &key.name;
     let stays = |problem: &dyn std::fmt::Display| {
-        let problem = problem.to_string();
-        if is_still_in_use(&problem) {
-            return Outcome::Blocked(output::clean(&problem));
-        }
         let node = pod.spec.as_ref().map_or("", |spec| &spec.node_name);
         terminal::print(&format!(
             "pods/{name} hibernated on {node}{}\n",
@@ -105,18 +101,24 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
         return Outcome::Moved;
     }
     let sandbox = session.sandbox_of(pod).field_manager(inodes::DRAIN_FIELD_MANAGER);
-    match move_away(&sandbox).await {
+    let blocked = |error: &sandbox::Error| Outcome::Blocked(output::clean(&error.to_string()));
+    let moved = move_away(&sandbox).await;
+    let is_still_running = match &moved {
+        Err(failed) if failed.reason == Reason::CheckpointFailed.as_str() => {
+            has_inodes_in_use(&sandbox).await
+        }
+        _ => false,
+    };
+    match moved {
         Ok(moved) => {
             let node = moved.spec.unwrap_or_default().node_name;
             terminal::print(&format!("pods/{name} moved to {node}\n"));
             Outcome::Moved
         }
         // The pod's run state would not tell: a use may have woken it already.
-        Err(FailedMove { error, reason })
-            if reason == inodes::IN_USE || is_still_in_use(&error.to_string()) =>
-        {
+        Err(FailedMove { error, reason }) if reason == inodes::IN_USE || is_still_running => {
             if !args.is_scale_in || run_state(pod) == Some(RunState::Hibernated) {
-                return stays(&error);
+                return if is_still_running { blocked(&error) } else { stays(&error) };
             }
             // The node stays, so the pod can continue. If this fails, its next use wakes it.
             sandbox.resume().await.ok();
@@ -130,8 +132,11 @@ async fn move_pod(pod: &Pod, args: &args::Drain, session: &Session) -> Outcome {
             if decide(pod, args) != Judgement::Delete {
                 return Outcome::Failed;
             }
-            let problem = hibernate_if_inodes_are_in_use(pod, &sandbox).await;
-            problem.map_or(Outcome::Failed, |problem| stays(&problem))
+            match hibernate_if_inodes_are_in_use(pod, &sandbox).await {
+                Ok(Some(problem)) => stays(&problem),
+                Err(error) if has_inodes_in_use(&sandbox).await => blocked(&error),
+                Ok(None) | Err(_) => Outcome::Failed,
+            }
         }
     }
 }
@@ -156,30 +161,35 @@ pub(super) async fn move_away(sandbox: &Sandbox) -> Result<Pod, FailedMove> {
     }
 }
 
-/// Whether a failed hibernation has left a pod running that relies on inode numbers. Agents report
-/// that only in the text of the failure.
-fn is_still_in_use(problem: &str) -> bool {
-    problem.contains(inodes::STILL_IN_USE)
+/// Whether a failed hibernation has left a pod running that relies on inode numbers. That is
+/// assumed if the pod cannot be read, so that it is not evicted.
+async fn has_inodes_in_use(sandbox: &Sandbox) -> bool {
+    match sandbox.pod().await {
+        // Another client may have hibernated it meanwhile.
+        Ok(pod) => inodes::are_still_in_use(&pod) || inodes::obstacle(&pod).is_some(),
+        Err(error) => !matches!(error, sandbox::Error::NotFound(_)),
+    }
 }
 
 /// Hibernates a pod that is about to be evicted, because only its checkpoint shows whether it relies
 /// on inode numbers. Returns the reason why it then stays. Any other pod is woken again, so that it
 /// can terminate gracefully.
-async fn hibernate_if_inodes_are_in_use(pod: &Pod, sandbox: &Sandbox) -> Option<String> {
+async fn hibernate_if_inodes_are_in_use(
+    pod: &Pod,
+    sandbox: &Sandbox,
+) -> Result<Option<String>, sandbox::Error> {
     let has_processes = matches!(run_state(pod), Some(RunState::Running | RunState::Suspended));
-    let is_container = SandboxClass::resolve(pod.spec.as_ref()?) == Ok(SandboxClass::Container);
+    let is_container =
+        pod.spec.as_ref().map(SandboxClass::resolve) == Some(Ok(SandboxClass::Container));
     if !has_processes || !is_container || inodes::has_consent(pod) {
-        return None;
+        return Ok(None);
     }
-    let problem = match sandbox.hibernate(None).await.map_err(|error| error.to_string()) {
-        Ok(hibernated) => inodes::obstacle(&hibernated),
-        Err(cause) => return is_still_in_use(&cause).then_some(cause),
-    };
+    let problem = inodes::obstacle(&sandbox.hibernate(None).await?);
     if problem.is_none() {
         // The eviction also removes a pod that has not woken.
         sandbox.resume().await.ok();
     }
-    problem
+    Ok(problem)
 }
 
 /// Moves the claims that are still on the nodes, except those of the `hibernated` pods.

@@ -9,11 +9,12 @@ use boss_proto::{
     hibernation,
     ids::Uid,
     inodes::{self as report, Cause},
+    intent::Reason,
     snapshots, v1,
 };
 use boss_sandbox::{SandboxId, container::RootDevice, inodes};
 
-use super::checkpoint;
+use super::{SaveFailure, checkpoint};
 use crate::{Engine, pod::Pod};
 
 /// Fails if the pod is hibernated because it is idle, and has such a file on a tmpfs.
@@ -39,13 +40,16 @@ pub(super) async fn add_to_failure(
     desired: Option<&v1::Pod>,
     runtime: &dyn Runtime,
     ids: &[SandboxId],
-) -> String {
+) -> SaveFailure {
     if desired.is_none_or(report::has_consent) {
-        return cause;
+        return cause.into();
     }
     match inodes::describe(&find(runtime, ids).await) {
-        Some(files) => format!("{cause}; {}: {files}", report::STILL_IN_USE),
-        None => cause,
+        Some(files) => SaveFailure {
+            message: format!("{cause}; {}: {files}", report::STILL_IN_USE),
+            inodes_in_use: Some(files),
+        },
+        None => cause.into(),
     }
 }
 
@@ -79,7 +83,7 @@ impl Engine {
 }
 
 impl Pod {
-    /// Adds the condition that lists the files of a hibernated or restored pod.
+    /// Adds the conditions that list such files after a hibernation, also a failed one, or a restore.
     pub(crate) fn apply_inodes_to_status(
         &self,
         desired: &v1::Pod,
@@ -101,13 +105,19 @@ impl Pod {
             let files = running.find_map(|index| changed_files(self, index))?;
             Some((report::CHANGED, "Restored", files))
         };
-        status.conditions.extend(find().map(|(name, reason, message)| v1::Condition {
-            r#type: name.to_owned(),
-            status: "True".to_owned(),
-            reason: reason.to_owned(),
-            message,
-            last_transition_time: timestamp(now_ms * 1_000),
-            observed_generation: status.observed_generation,
-        }));
+        let failure = self.hibernation.save_failure.as_ref();
+        let unsaved = failure.and_then(|(_, failure)| failure.inodes_in_use.clone());
+        let unsaved =
+            unsaved.map(|files| (report::IN_USE, Reason::CheckpointFailed.as_str(), files));
+        status.conditions.extend(find().into_iter().chain(unsaved).map(
+            |(name, reason, message)| v1::Condition {
+                r#type: name.to_owned(),
+                status: "True".to_owned(),
+                reason: reason.to_owned(),
+                message,
+                last_transition_time: timestamp(now_ms * 1_000),
+                observed_generation: status.observed_generation,
+            },
+        ));
     }
 }

@@ -43,8 +43,7 @@ impl Pod {
         if !is_affected || phase == Phase::Ended || phase.is_terminating() {
             return;
         }
-        let has_failed =
-            |(generation, _): &(u32, String)| *generation == requesting_generation(desired);
+        let has_failed = |(generation, _): &(u32, _)| *generation == requesting_generation(desired);
         let is_decided = match stage {
             Stage::Hibernated => phase == Phase::Halted,
             Stage::Awake | Stage::Fetching | Stage::Saving => {
@@ -74,7 +73,7 @@ impl Pod {
         if let Some(message) = restore_failure {
             (status.reason, status.message) = (Reason::RestoreFailed.to_string(), message.clone());
         }
-        let save_failure = state.save_failure.as_ref().map(|(_, message)| message);
+        let save_failure = state.save_failure.as_ref().map(|(_, failure)| &failure.message);
         let failures = [
             (HIBERNATED_CONDITION, Reason::CheckpointFailed, save_failure),
             (RESUMED_CONDITION, Reason::RestoreFailed, restore_failure),

@@ -25,6 +25,10 @@ while os.read(requests, 1):
 const COMMIT: &str = "rm -f /done; echo > /requests; until test -e /done; do sleep 0.02; done
 python3 -c \"import sqlite3; print(len(sqlite3.connect('/app/state').execute('select * from t').fetchall()))\"";
 
+/// A deleted file with another hard link cannot be saved.
+const HOLD: &str =
+    "touch /held; ln /held /link; exec 3< /held; rm /held; sleep 600 > /dev/null 2>&1 & echo $!";
+
 async fn start(bossctl: &Bossctl, name: &str, path: &str, journal_mode: &str) {
     let script = "mkdir -p /app; exec python3 -c \"$@\"";
     let run = ["run", "-d", "--name", name, "--stop-timeout", "0", "localhost/python"];
@@ -64,16 +68,28 @@ async fn a_database_keeps_its_inode_numbers_or_its_owner_is_told() {
     bossctl.succeed(&["cordon", "node-2"]).await;
     start(&bossctl, "wal", "/app/state", "wal").await;
     bossctl.succeed(&["uncordon", "node-2"]).await;
+    a_pod_that_was_stopped_after_a_failed_hibernation_relies_on_no_inodes(&cluster).await;
     a_drain_fails_if_it_cannot_hibernate(&bossctl).await;
     a_drain_hibernates_in_place_and_the_wake_loses_nothing(&mut cluster).await;
     explicit_requests_warn(&cluster).await;
     an_idle_pod_stays_unless_its_owner_consents(&cluster).await;
 }
 
+async fn a_pod_that_was_stopped_after_a_failed_hibernation_relies_on_no_inodes(cluster: &Cluster) {
+    let bossctl = Bossctl::of(cluster);
+    start(&bossctl, "stopped", "/app/state", "wal").await;
+    bossctl.succeed(&["command", "run", "stopped", "--", "sh", "-c", HOLD]).await;
+    assert_fails(&bossctl, "suspend --hibernate stopped", "/app/state").await;
+    let running = pod(cluster, "stopped").await;
+    assert!(inodes::condition(&running, inodes::IN_USE).unwrap().message.contains("/app/state"));
+    bossctl.succeed(&["stop", "stopped"]).await;
+    assert_eq!(inodes::condition(&pod(cluster, "stopped").await, inodes::IN_USE), None);
+    assert!(!warnings(&bossctl, "move stopped").await.contains("inode"));
+    bossctl.succeed(&["rm", "-f", "stopped"]).await;
+}
+
 async fn a_drain_fails_if_it_cannot_hibernate(bossctl: &Bossctl) {
-    // A deleted file with another hard link cannot be saved.
-    let hold = "touch /held; ln /held /link; exec 3< /held; rm /held; sleep 600 > /dev/null 2>&1 & echo $!";
-    let holder = bossctl.succeed(&["command", "run", "wal", "--", "sh", "-c", hold]).await;
+    let holder = bossctl.succeed(&["command", "run", "wal", "--", "sh", "-c", HOLD]).await;
     for other_node in ["cordon", "uncordon"] {
         bossctl.succeed(&[other_node, "node-2"]).await;
         assert_fails(bossctl, "drain node-1 --force", "/app/state").await;
