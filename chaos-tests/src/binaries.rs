@@ -13,7 +13,17 @@ pub struct NotBuilt {
 /// The path of `boss-server`, `boss-node`, `bossctl` or a harness binary, built with the same
 /// profile as this one.
 pub fn find(program: &'static str) -> Result<PathBuf, NotBuilt> {
-    let dirs = search_dirs();
+    find_with(env::var_os(DIR_VARIABLE).map(PathBuf::from), program)
+}
+
+fn find_with(configured: Option<PathBuf>, program: &'static str) -> Result<PathBuf, NotBuilt> {
+    // With a wrong directory, the tests would otherwise pass on this build instead.
+    if ["boss-server", "boss-node", "boss-guest", "bossctl"].contains(&program)
+        && let Some(path) = find_in(configured.clone(), program)?
+    {
+        return Ok(path);
+    }
+    let dirs: Vec<_> = configured.into_iter().chain(search_dirs()).collect();
     let found = dirs.iter().map(|dir| dir.join(program)).find(|path| path.is_file());
     found.ok_or(NotBuilt { program, dirs })
 }
@@ -82,8 +92,6 @@ fn search_dirs() -> Vec<PathBuf> {
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let current_exe = env::current_exe().unwrap_or_default();
     let sibling_dirs = current_exe.ancestors().skip(1).take(2).map(PathBuf::from);
-    let configured = env::var_os(DIR_VARIABLE).map(PathBuf::from);
-    let sibling_dirs = configured.into_iter().chain(sibling_dirs);
     sibling_dirs
         .chain(env::var_os("CARGO_TARGET_DIR").map(|dir| PathBuf::from(dir).join(profile)))
         .collect()
@@ -97,6 +105,14 @@ mod tests {
     fn a_missing_binary_is_reported_with_the_build_command() {
         let error = find("boss-nothing").expect_err("the program does not exist");
         assert!(error.to_string().contains("cargo build --workspace --bins"), "{error}");
+    }
+
+    #[test]
+    fn a_configured_directory_that_lacks_a_program_is_not_replaced_by_this_build() {
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        let dirs = vec![dir.path().to_owned()];
+        let found = find_with(Some(dir.path().to_owned()), "bossctl");
+        assert_eq!(found, Err(NotBuilt { program: "bossctl", dirs }));
     }
 
     #[test]
