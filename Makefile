@@ -1,6 +1,6 @@
 # Boss: build, check, test and try it. `make` alone lists the targets.
 
-# One target directory for all checkouts of this user: a fresh clone then builds in seconds.
+# One target directory for all checkouts of this user: a fresh clone then reuses the dependencies.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/boss/target
 # The commit that `--version` and `cluster status` show.
 export BOSS_COMMIT ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null)

@@ -3,7 +3,18 @@
 
 ensure_build() {
     has_command cargo || fail "cargo is missing: install the Rust toolchain that rust-toolchain.toml names, with rustup"
+    rebuild_for_other_checkout
 }
+
+# Cargo compares only file times, so it would reuse the crates of another checkout that shares the target directory.
+rebuild_for_other_checkout() (
+    mkdir -p "$state"
+    exec 9>>"$state/checkout"
+    flock 9
+    [ "$(cat "$state/checkout")" != "$PWD" ] || return 0
+    [ ! -s "$state/checkout" ] || rm -rf "$tools"/../{.,wasm}/*/.fingerprint/boss*
+    echo "$PWD" >"$state/checkout"
+)
 
 ensure_test() {
     cargo nextest --version >/dev/null 2>&1 && return
