@@ -11,7 +11,7 @@ fn has_kvm(provider: &v1::Provider) -> bool {
 }
 
 mod long {
-    use std::os::unix::fs::PermissionsExt;
+    use std::{os::unix::fs::PermissionsExt, process::Command};
 
     use super::*;
 
@@ -29,12 +29,19 @@ done
 exec /usr/bin/qemu-system-x86_64 "${words[@]}"
 "#;
 
+    /// Shows a null device as `/dev/kvm` in the test's mount namespace, because the node opens it
+    /// before it tries KVM.
+    fn add_fake_kvm_device(dir: &Path) {
+        let layer = dir.join("devices");
+        fs::create_dir(&layer).unwrap();
+        let script = "mknod -m 666 $0/kvm c 1 3 && mount -t overlay -o lowerdir=$0:/dev none /dev";
+        assert!(Command::new("sh").args(["-c", script]).arg(layer).status().unwrap().success());
+    }
+
     #[test]
     fn a_node_tries_kvm_again_after_a_fallback_and_still_restores_its_snapshots() {
-        if !Path::new("/dev/kvm").exists() {
-            return boss_base::skip::unsupported("/dev/kvm must exist, although KVM need not work");
-        }
         let configure = |dir: &Path| {
+            add_fake_kvm_device(dir);
             let qemu = dir.join("qemu/bin/qemu");
             fs::create_dir_all(dir.join("qemu/bin")).unwrap();
             fs::write(&qemu, QEMU).unwrap();
