@@ -234,6 +234,7 @@ fn a_microvm_keeps_its_memory_through_suspend_and_fork_but_not_its_identity() {
         bossctl.succeed(&["resume", "source"]).await;
         assert_eq!(sh(&bossctl, "source", READ_SECRET_SCRIPT).await, secret);
         assert_eq!(sh(&bossctl, "source", "cat /data/file").await, "in-volume");
+        assert_df_counts_the_deleted_memory_file(&cluster, "source").await;
 
         let forks = bossctl.succeed(&["fork", "source", "--count", "2"]).await;
         let names: Vec<&str> = forks.split_whitespace().chain(["source"]).collect();
@@ -271,6 +272,22 @@ fn a_microvm_keeps_its_memory_through_suspend_and_fork_but_not_its_identity() {
         assert_freed_memory_is_returned(&cluster, names[0]).await;
         bossctl.succeed(&[&["rm", "-f"], &names[..]].concat()).await;
     });
+}
+
+async fn assert_df_counts_the_deleted_memory_file(cluster: &Cluster, pod: &str) {
+    let qemu = qemu_of(cluster, pod).await.expect("QEMU is running");
+    let descriptors = fs::read_dir(format!("/proc/{qemu}/fd")).expect("QEMU is running").flatten();
+    let memory = descriptors
+        .map(|descriptor| descriptor.path())
+        .find(|path| fs::read_link(path).is_ok_and(|file| file.ends_with("memory (deleted)")))
+        .and_then(|path| path.metadata().ok())
+        .expect("QEMU has the deleted file open");
+    let report = Bossctl::of(cluster).succeed(&["df", "-o", "json"]).await;
+    let report: serde_json::Value = serde_json::from_str(&report).expect("df prints JSON");
+    let mut items = report["items"].as_array().into_iter().flatten();
+    let pod_files = items.find(|item| item["kind"] == "PodFiles");
+    let bytes = memory.blocks() * 512;
+    assert!(pod_files.and_then(|item| item["bytes"].as_u64()) >= Some(bytes), "{bytes}: {report}");
 }
 
 #[test]

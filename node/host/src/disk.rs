@@ -8,7 +8,9 @@ pub mod unlinked;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    fmt, io,
+    fmt,
+    fs::Metadata,
+    io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
@@ -68,8 +70,8 @@ pub struct Item {
     owner: Owner,
     kind: DataKind,
     parts: Vec<Part>,
-    /// The size of the files that have no name any more, but are still open.
-    pub unlinked_bytes: u64,
+    /// The files that have no name any more, but are still open. Several items may share one.
+    pub unlinked: Vec<Metadata>,
     /// The time of last use, in seconds since the Unix epoch.
     last_used_s: u64,
     removal: Option<BoxFuture<'static, ()>>,
@@ -83,7 +85,7 @@ impl Item {
         parts: impl IntoIterator<Item = impl Into<Part>>,
     ) -> Self {
         let parts = parts.into_iter().map(Into::into).collect();
-        Self { owner, kind, parts, unlinked_bytes: 0, last_used_s: 0, removal: None }
+        Self { owner, kind, parts, unlinked: Vec::new(), last_used_s: 0, removal: None }
     }
 
     /// Lets the ledger remove a cache or a spare. `removal` must check again that it is unused.

@@ -320,6 +320,11 @@ pub trait Runtime: SandboxStore {
         Err(Error::hibernation_unsupported(self.description().name()))
     }
 
+    /// Returns the host PIDs of the processes in the sandbox's cgroup, such as a VM's QEMU. Blocks.
+    fn processes(&self, _id: &SandboxId) -> Vec<u32> {
+        Vec::new()
+    }
+
     /// Returns the host PIDs of the processes that CRIU would save for the sandbox. Blocks.
     fn checkpoint_processes(&self, _id: &SandboxId) -> Vec<u32> {
         Vec::new()

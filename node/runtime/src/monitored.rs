@@ -473,11 +473,15 @@ impl Runtime for Monitored {
         self.export_sandbox(id)
     }
 
-    fn checkpoint_processes(&self, id: &SandboxId) -> Vec<u32> {
-        let uses_criu = matches!(self.provider.suspension(), super::Suspension::Freezer);
-        let plan = self.read_plan(id).ok().flatten().filter(|_| uses_criu);
+    fn processes(&self, id: &SandboxId) -> Vec<u32> {
+        let plan = self.read_plan(id).ok().flatten();
         let group = plan.and_then(|plan| plan.cgroups.into_iter().next());
         group.map(|group| boss_sandbox::cgroup::members(&group.dir)).unwrap_or_default()
+    }
+
+    fn checkpoint_processes(&self, id: &SandboxId) -> Vec<u32> {
+        let uses_criu = matches!(self.provider.suspension(), super::Suspension::Freezer);
+        if uses_criu { self.processes(id) } else { Vec::new() }
     }
 
     fn checkpoint_bytes(&self, id: &SandboxId) -> u64 {

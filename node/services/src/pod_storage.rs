@@ -55,9 +55,10 @@ impl PodStorage {
         let kind = if entry.is_orphan { DataKind::OrphanedPods } else { DataKind::PodFiles };
         let mut files = Item::new(owner.clone(), kind, [dir, self.volumes.pod_directory(uid)]);
         if scope == Scope::All {
-            let processes = |sandbox: &Sandbox| sandbox.runtime.checkpoint_processes(&sandbox.id);
-            files.unlinked_bytes =
-                unlinked::bytes(entry.attempts.iter().flat_map(processes), &self.sandboxes);
+            // A restored VM maps its memory file, also after its checkpoint or snapshot is deleted.
+            let processes = |sandbox: &Sandbox| sandbox.runtime.processes(&sandbox.id);
+            files.unlinked =
+                unlinked::files(entry.attempts.iter().flat_map(processes), &self.sandboxes);
         }
         let mut items = vec![saved, files];
         // The log of a hibernated pod continues when it wakes.

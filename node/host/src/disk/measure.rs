@@ -18,9 +18,9 @@ pub(super) struct Sizes(HashMap<PathBuf, u64>);
 impl Sizes {
     /// Returns the items with the space that they take.
     pub(super) fn measure(&mut self, items: Vec<Item>) -> Vec<(Item, u64)> {
-        let mut meter = Meter::new(&items);
+        let meter = Meter::new(&items);
         self.0.retain(|path, _| meter.parts.contains(path));
-        with_sizes(items, |Part { path, fixed_bytes }| match fixed_bytes {
+        meter.with_sizes(items, |meter, Part { path, fixed_bytes }| match fixed_bytes {
             Some(_) => *self.0.entry(path.clone()).or_insert_with(|| meter.add(path)),
             None => meter.add(path),
         })
@@ -29,16 +29,8 @@ impl Sizes {
 
 /// Like [`Sizes::measure`], without reading the directories whose size is roughly known.
 pub(super) fn estimate(items: Vec<Item>) -> Vec<(Item, u64)> {
-    let mut meter = Meter::new(&items);
-    with_sizes(items, |part| part.fixed_bytes.unwrap_or_else(|| meter.add(&part.path)))
-}
-
-fn with_sizes(items: Vec<Item>, mut size_of: impl FnMut(&Part) -> u64) -> Vec<(Item, u64)> {
-    let with_size = |item: Item| {
-        let bytes = item.unlinked_bytes + item.parts.iter().map(&mut size_of).sum::<u64>();
-        (item, bytes)
-    };
-    items.into_iter().map(with_size).collect()
+    let meter = Meter::new(&items);
+    meter.with_sizes(items, |meter, part| part.fixed_bytes.unwrap_or_else(|| meter.add(&part.path)))
 }
 
 struct Meter {
@@ -50,6 +42,21 @@ impl Meter {
     fn new(items: &[Item]) -> Self {
         let parts = items.iter().flat_map(|item| &item.parts).map(|part| part.path.clone());
         Self { parts: parts.collect(), usage: DiskUsage::default() }
+    }
+
+    fn with_sizes(
+        mut self,
+        items: Vec<Item>,
+        mut size_of: impl FnMut(&mut Self, &Part) -> u64,
+    ) -> Vec<(Item, u64)> {
+        let with_size = |item: Item| {
+            let before = self.usage.bytes();
+            item.unlinked.iter().for_each(|file| self.usage.add(file));
+            let unlinked = self.usage.bytes() - before;
+            let parts: u64 = item.parts.iter().map(|part| size_of(&mut self, part)).sum();
+            (item, unlinked + parts)
+        };
+        items.into_iter().map(with_size).collect()
     }
 
     /// Returns the size of a part, without other parts, other file systems, and counted files.
@@ -73,14 +80,17 @@ impl Meter {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use boss_proto::disk::DataKind;
 
     use super::*;
     use crate::disk::Owner;
 
+    const MIB: u64 = 1 << 20;
+
     #[test]
     fn nested_items_and_hard_links_count_once() {
-        const MIB: u64 = 1 << 20;
         let top = tempfile::tempdir().unwrap();
         let path = |name: &str| top.path().join(name);
         fs::create_dir_all(path("pod/checkpoint")).unwrap();
@@ -93,5 +103,18 @@ mod tests {
         let measured = Sizes::default().measure(items.into());
         let mib: Vec<u64> = measured.iter().map(|(_, bytes)| bytes / MIB).collect();
         assert_eq!(mib, [1, 4, 2, 0, 0]);
+    }
+
+    #[test]
+    fn a_deleted_file_that_two_items_have_open_counts_once() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&vec![1; MIB as usize]).unwrap();
+        let item = || Item {
+            unlinked: vec![file.metadata().unwrap()],
+            ..Item::new(Owner::default(), DataKind::PodFiles, Vec::<Part>::new())
+        };
+        let measured = Sizes::default().measure(vec![item(), item()]);
+        let mib: Vec<u64> = measured.iter().map(|(_, bytes)| bytes / MIB).collect();
+        assert_eq!(mib, [1, 0]);
     }
 }
