@@ -36,6 +36,9 @@ QUICK := $(CARGO_TARGET_DIR)/quick
 TOOLS := $(CARGO_TARGET_DIR)/tools
 BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(QUICK)/bossctl
 CARGO := cargo
+LINTING_CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/.ci/rustc-lint $(CARGO)
+# With LINT_BUILD=1, as in CI, `make check` builds the tests while it lints, and `make test` reuses them.
+TEST_CARGO := $(if $(LINT_BUILD),$(LINTING_CARGO),$(CARGO))
 
 .DEFAULT_GOAL := help
 # No target is a file.
@@ -131,15 +134,15 @@ test: export PROPTEST_RNG_SEED ?= 1
 
 test-programs:
 	@./.ci/install build
-	$(CARGO) test --locked --no-run
-	$(CARGO) build $(WASM)
+	$(TEST_CARGO) test --locked --no-run
+	$(TEST_CARGO) build $(WASM)
 
 # Run all tests that must pass, including the whole-system tests. The tools are downloaded during the build.
 test:
 	$(MAKE) --jobs deps test-programs
 	rm -f $(BOSS_SKIPPED)
-	$(CARGO) nextest run --locked
-	$(CARGO) test --locked --doc
+	$(TEST_CARGO) nextest run --locked
+	$(TEST_CARGO) test --locked --doc
 	@test ! -s $(BOSS_SKIPPED) || { echo "Skipped on this machine, though counted as passed above:"; sort -u $(BOSS_SKIPPED); }
 
 # Upgrade a cluster of the last release to this build, under load.
@@ -172,11 +175,8 @@ else
 	$(error MACHINE must be host, systemd or aarch64)
 endif
 
-# Check formatting, lints and documentation, without changing files. With the variables that `make clippy` gives Cargo,
-# rustdoc does not check the crates a second time.
+# Check formatting, lints and documentation, without changing files.
 check: fmt lint clippy clippy-wasm
-	RUSTC_WORKSPACE_WRAPPER=$$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
-	    RUSTDOC=$(CURDIR)/.ci/rustdoc-check RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 # Check the formatting.
 fmt:
@@ -187,13 +187,13 @@ fmt:
 lint:
 	./.ci/lint $(ONLY)
 
-# Run clippy; warnings are errors.
+# Run clippy and rustdoc's lints; warnings are errors. --all-targets would also compile each binary as a benchmark.
 clippy:
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(LINTING_CARGO) $(if $(LINT_BUILD),build,check) --locked --workspace --lib --bins --tests --examples
 
-# Run clippy on boss-wasm. Unlike `cargo clippy`, this reuses the wasmtime that `make test` builds.
+# The same for boss-wasm. Unlike `cargo check`, this reuses the wasmtime that `make test` builds.
 clippy-wasm:
-	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) rustc $(WASM) -- -D warnings
+	$(LINTING_CARGO) build $(WASM)
 
 IN_CONSOLE := cd gateway/console && export PATH="$(TOOLS)/clients/current/bin:$(CURDIR)/gateway/console/node_modules/.bin:$$PATH"
 
