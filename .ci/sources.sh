@@ -9,7 +9,8 @@ fetch() {
     pypi) fetch_pypi "$directory" "$@" ;;
     manual) fetch_pinned "$directory" "$@" ;;
     npm) run_npm install --prefix "$directory" --silent --no-audit --no-fund "$@" ;;
-    cargo) cargo install --locked --root "$directory" "$@" ;;
+    # These tools run once for a release, so optimizing them would take longer than it saves.
+    cargo) CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off cargo install --locked --root "$directory" "$@" ;;
     debian) update_apt; unpack_debs host_apt "$@" ;;
     debian/*) fetch_from_suite "${source#*/}" "$@" ;;
     image) unpack_with_dependencies "$@" ;;
