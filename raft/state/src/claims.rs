@@ -18,7 +18,7 @@ use super::{
     feasible::claims::{Claim, ClaimAvailability},
     record::Record,
     registry::Registry,
-    version::{ApplyVersion, RECLAIM_POLICIES},
+    version::{ApplyVersion, RECLAIM_POLICIES, STORED_CLAIM_PROTECTION},
 };
 
 /// The annotations that mark the default StorageClass. Either one is enough.
@@ -46,8 +46,15 @@ impl Registry {
             let holder = holder.map(|other| other.key.name.clone());
             // Before this version, the annotation of a move had no effect.
             let has_moves = self.apply_version() >= ApplyVersion::WITH_HIBERNATION;
-            ClaimAvailability::compute(record.claim(), record.assigned_node(), node_exists, holder)
-                .unless_moving(record.claim().filter(|_| has_moves))
+            let waking = pod.pod().filter(|_| self.apply_version() >= STORED_CLAIM_PROTECTION);
+            ClaimAvailability::compute(
+                record.claim(),
+                waking,
+                record.assigned_node(),
+                node_exists,
+                holder,
+            )
+            .unless_moving(record.claim().filter(|_| has_moves))
         };
         let claim = |name: &str| Claim { name: name.to_owned(), availability: availability(name) };
         names.into_iter().map(claim).collect()

@@ -128,6 +128,10 @@ const REQUEST_FIELDS: ApplyVersion = ApplyVersion(18);
 /// Since this version a failed build has an exit code and a cause. Older servers would drop them.
 const BUILD_CAUSES: ApplyVersion = ApplyVersion(19);
 
+/// Since this version a deleted claim whose files are only in a snapshot gets a finalizer, and the
+/// hibernated pod that uses it can still wake.
+pub(super) const STORED_CLAIM_PROTECTION: ApplyVersion = ApplyVersion(20);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -136,7 +140,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = BUILD_CAUSES;
+    pub const NEWEST: Self = STORED_CLAIM_PROTECTION;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the

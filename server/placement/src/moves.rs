@@ -107,6 +107,15 @@ impl Moves {
         }
     }
 
+    /// Forgets the snapshots that were detached from the pod, because a claim's files are retained.
+    fn forget_retained(&mut self, view: &View, pod: &Key) {
+        let Some(snapshots) = self.snapshots.get_mut(pod) else { return };
+        snapshots.retain(|key| view.get(key).is_none_or(|record| copies::pod_of(record).is_some()));
+        if snapshots.is_empty() {
+            self.snapshots.remove(pod);
+        }
+    }
+
     /// Adds the writes of the pod's next step, and returns when to look at the pod again.
     fn advance(
         &mut self,
@@ -253,6 +262,7 @@ impl Controller for Moves {
         for key in due {
             let mut next_ms =
                 view.get(&key).and_then(|record| self.advance(&view, record, now_ms, &mut writes));
+            self.forget_retained(&view, &key);
             for snapshot in
                 self.snapshots.get(&key).into_iter().flatten().filter_map(|key| view.get(key))
             {

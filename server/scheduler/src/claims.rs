@@ -33,7 +33,7 @@ impl Claims {
     pub(super) fn as_unbound(&self, pod: &Record) -> Vec<Claim> {
         let claim = |key: Key| {
             let stored = self.stored.get(&key).and_then(|record| record.claim());
-            let availability = ClaimAvailability::compute(stored, None, |_| true, None);
+            let availability = ClaimAvailability::compute(stored, pod.pod(), None, |_| true, None);
             Claim { name: key.name, availability }
         };
         claim_keys(pod).map(claim).collect()
@@ -72,8 +72,9 @@ impl Claims {
             let volume_node = volume_node.or_else(|| other.map(|(_, node)| node.clone()));
             let holder = other.map(|(other, _)| other.name.clone());
             let claim = stored.and_then(|record| record.claim());
-            let availability = ClaimAvailability::compute(claim, volume_node, &node_exists, holder)
-                .unless_moving(claim);
+            let availability =
+                ClaimAvailability::compute(claim, pod.pod(), volume_node, &node_exists, holder)
+                    .unless_moving(claim);
             Claim { name: key.name, availability }
         };
         claim_keys(pod).map(claim).collect()

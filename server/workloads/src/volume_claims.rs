@@ -1,15 +1,26 @@
 //! The PersistentVolumeClaim controller: maintains the phase, capacity and reclaim policy in each
-//! claim's status, and finishes deleting claims whose node no longer exists. Pure.
+//! claim's status, and finishes deleting claims whose files are on no node. Pure.
 
 use boss_proto::{
-    claims::PROTECTION_FINALIZER, key::Key, kind::Kind, object::Resource, v1::PersistentVolumeClaim,
+    claims::{PROTECTION_FINALIZER, RETAIN},
+    hibernation,
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    references,
+    v1::PersistentVolumeClaim,
 };
-use boss_raft_state::{Event, EventKind, View};
+use boss_raft_state::{Event, EventKind, View, feasible::claims::only_copy};
+use boss_server_objects::moves::FOR_POD;
 
 use super::{
     plan::{Action, Plan, PlanInput},
     reconciler::Workload,
 };
+
+/// How often a deleted claim is checked while a pod in the bucket uses it. Pods are not watched.
+const POLL_INTERVAL_MS: u64 = 2_000;
 
 /// The PersistentVolumeClaim controller.
 pub(crate) struct VolumeClaims;
@@ -26,12 +37,19 @@ impl Workload for VolumeClaims {
         };
         let mut changed = claim.clone();
         let finalizers = &mut changed.metadata.get_or_insert_default().finalizers;
-        // The finalizer is not needed: a claim that pods use is protected without it.
+        // The node of a claim's files protects them without the finalizer.
         if input.record.is_terminating()
             && finalizers.iter().any(|finalizer| finalizer == PROTECTION_FINALIZER)
         {
             finalizers.retain(|finalizer| finalizer != PROTECTION_FINALIZER);
-            plan.add(Action::Update(input.record.clone(), changed.into_object()));
+            if only_copy(claim).is_some() && has_stored_user(input.view, &input.record.key) {
+                plan.requeue_at_ms = Some(input.now_ms + POLL_INTERVAL_MS);
+            } else if let Some(retain) = retain_snapshot(input.view, claim) {
+                plan.add(retain);
+                plan.requeue_at_ms = Some(input.now_ms);
+            } else {
+                plan.add(Action::Update(input.record.clone(), changed.into_object()));
+            }
             return plan;
         }
         input.view.complete_claim_status(&mut changed);
@@ -64,6 +82,28 @@ impl Workload for VolumeClaims {
         });
         Some(claims.map(|claim| claim.key.clone()).collect())
     }
+}
+
+/// Whether a pod that has left its node with its files uses the claim.
+fn has_stored_user(view: &View, claim: &Key) -> bool {
+    let mut pods = view.list(Kind::Pod, Some(&claim.namespace)).filter_map(|record| record.pod());
+    pods.any(|pod| {
+        hibernation::restored_from(pod).is_some()
+            && !PodPhase::of(pod).is_terminal()
+            && pod.spec.iter().any(|spec| references::claims(spec).contains(&*claim.name))
+    })
+}
+
+/// With the policy Retain, detaches the only copy of the claim from its pod, so that it outlives both.
+fn retain_snapshot(view: &View, claim: &PersistentVolumeClaim) -> Option<Action> {
+    claim.status.as_ref().filter(|status| status.reclaim_policy == RETAIN)?;
+    let (origin, namespace) = (only_copy(claim)?, &claim.metadata.as_ref()?.namespace);
+    let record =
+        view.get(&Key::new(Kind::StorageSnapshot, &**namespace, &*origin.snapshot_name))?;
+    let mut object =
+        Some(record.object.clone()).filter(|_| record.has_uid(&origin.snapshot_uid))?;
+    object.metadata_mut()?.annotations.remove(FOR_POD)?;
+    Some(Action::Update(record.clone(), object))
 }
 
 #[cfg(test)]

@@ -65,6 +65,53 @@ async fn a_pod_in_the_bucket_outlives_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_claim_stays_for_its_pod_in_the_bucket_and_then_follows_its_reclaim_policy() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let Some(cluster) = cluster(spec, |cluster| bucket.configure(cluster, "")).await else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    let run = async |line: &str| bossctl.succeed(&line.split(' ').collect::<Vec<_>>()).await;
+    let store_and_delete_claim = async || {
+        let agent = start(&cluster.client(1), with_claim(&cluster, counter("agent")).await).await;
+        shell(&agent, "echo kept > /data/file").await.unwrap();
+        run("suspend --hibernate --bucket agent").await;
+        run("delete pvc --all --no-wait").await;
+        agent
+    };
+    let delete_pod = async || {
+        run("rm -f agent").await;
+        let is_gone = async || wait::holds(run("get pvc -o name").await.is_empty(), "it exists");
+        cluster.wait("the claim is removed", is_gone).await;
+    };
+    let agent = store_and_delete_claim().await;
+    assert!(run("get pvc").await.contains("Terminating"));
+    assert_eq!(shell(&agent, "cat /data/file").await.unwrap(), "kept\n");
+    delete_pod().await;
+    store_and_delete_claim().await;
+    delete_pod().await;
+    wait_until_no_snapshot_is_left(&cluster).await;
+
+    let class = "{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: boss.dev/local,
+        reclaimPolicy: Retain,
+        metadata: {name: keep, annotations: {storageclass.kubernetes.io/is-default-class: 'true'}}}";
+    assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], class).await.code, 0);
+    store_and_delete_claim().await;
+    delete_pod().await;
+    // A pod of the same name has the controller check the snapshots of its predecessor again.
+    start(&cluster.client(1), counter("agent")).await;
+    let has_one = async || {
+        let names = run("get storagesnapshots -o jsonpath={.items[*].metadata.name}").await;
+        wait::holds(names.split_whitespace().count() == 1, &names).map(|()| names)
+    };
+    let name = cluster.wait("only the snapshot of the claim is left", has_one).await;
+    run(&format!("volume restore --snapshot {} --claim reader", name.trim())).await;
+    let reader = start(&cluster.client(1), with_claim(&cluster, counter("reader")).await).await;
+    assert_eq!(shell(&reader, "cat /data/file").await.unwrap(), "kept\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_takes_the_snapshot_that_it_started_from_into_the_bucket() {
     let Some(bucket) = Bucket::start().await else { return };
     let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };

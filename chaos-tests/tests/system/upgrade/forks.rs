@@ -51,7 +51,10 @@ async fn forks_and_restores_work_beside_the_last_release() {
     }
     let is_raised = async || {
         let status = Bossctl::of(&cluster).run(&["cluster", "status"]).await.stdout;
-        wait::holds(status.contains(&format!("version {}", boss_proto::released::NEWEST)), status)
+        wait::holds(
+            status.contains(&format!("version {}", boss_raft_state::ApplyVersion::NEWEST)),
+            status,
+        )
     };
     cluster.wait("the apply version is raised", is_raised).await;
     let sandbox = Sandbox::get(&cluster.client(follower), "default", "box").await.unwrap();

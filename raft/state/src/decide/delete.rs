@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::{
+    claims::PROTECTION_FINALIZER,
     ids::Uid,
     intent::PodPhase,
     key::Key,
@@ -14,8 +15,14 @@ use boss_proto::{
 
 use super::{DecideResult, OperationContext, Verdict, failure, fields, forbidden, invalid};
 use crate::{
-    annotations, disruption, finalizers, outcome::Outcome, rbac::SERVERS_GROUP, record::Record,
-    registry::Registry, version::ApplyVersion,
+    annotations, disruption,
+    feasible::claims::only_copy,
+    finalizers,
+    outcome::Outcome,
+    rbac::SERVERS_GROUP,
+    record::Record,
+    registry::Registry,
+    version::{ApplyVersion, STORED_CLAIM_PROTECTION},
 };
 
 pub(super) fn decide(context: &OperationContext<'_>, delete: &Delete) -> DecideResult<Verdict> {
@@ -108,6 +115,7 @@ fn check_absence_proof(context: &OperationContext<'_>, stored: &Arc<Record>) -> 
 fn mark_for_deletion(context: &OperationContext<'_>, delete: &Delete, object: &mut v1::Object) {
     let is_pod = context.key.kind == Kind::Pod;
     let finalizer = propagation_finalizer(context.registry, delete, object);
+    protect_stored_claim(context.registry, object);
     if let Some(metadata) = object.metadata_mut() {
         if let Some(finalizer) = finalizer {
             // The latest propagation policy replaces an earlier one.
@@ -140,6 +148,22 @@ fn mark_for_deletion(context: &OperationContext<'_>, delete: &Delete, object: &m
     }
     if let Some(Body::Namespace(namespace)) = object.body.as_mut() {
         "Terminating".clone_into(&mut namespace.status.get_or_insert_default().phase);
+    }
+}
+
+/// No node holds back the deletion of an unbound claim, so the claim's controller has to, if a
+/// snapshot has its files.
+fn protect_stored_claim(registry: &Registry, object: &mut v1::Object) {
+    let Some(Body::PersistentVolumeClaim(claim)) = object.body.as_mut() else { return };
+    let is_stored = registry.apply_version() >= STORED_CLAIM_PROTECTION
+        && only_copy(claim).is_some()
+        && claim.status.iter().all(|status| status.node_name.is_empty());
+    let metadata = claim.metadata.get_or_insert_default();
+    if is_stored
+        && metadata.deletion_timestamp.is_none()
+        && !metadata.finalizers.iter().any(|name| name == PROTECTION_FINALIZER)
+    {
+        metadata.finalizers.push(PROTECTION_FINALIZER.to_owned());
     }
 }
 

@@ -2,10 +2,13 @@
 //! and some allow only one pod at a time. The caller supplies the state of the claims.
 
 use boss_proto::{
-    claims::{awaits_data_source, requested_move},
+    claims::{
+        PROTECTION_FINALIZER, RestoreReason, awaits_data_source, pending_restore, requested_move,
+    },
+    hibernation,
     ids::NodeName,
     quantity::Bytes,
-    v1::{Node, PersistentVolumeClaim, PodSpec},
+    v1::{ClaimOrigin, Node, PersistentVolumeClaim, Pod, PodSpec},
 };
 
 use super::{NodeUsage, Rejected, ResourceAmounts, amounts};
@@ -70,17 +73,25 @@ impl Claim {
 
 impl ClaimAvailability {
     /// Computes the availability of a claim that is bound, or assumed to be bound, to `node`.
-    /// `holder` is another pod that uses it.
+    /// `holder` is another pod that uses it. A deleted claim is available only to a `pod` that is
+    /// waking from the bucket.
     #[must_use]
     pub fn compute(
         claim: Option<&PersistentVolumeClaim>,
+        pod: Option<&Pod>,
         node: Option<NodeName>,
         node_exists: impl Fn(&NodeName) -> bool,
         holder: Option<String>,
     ) -> Self {
         let Some(claim) = claim else { return Self::Missing };
-        if claim.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some()) {
-            return Self::Terminating;
+        if let Some(metadata) = &claim.metadata
+            && metadata.deletion_timestamp.is_some()
+        {
+            let is_protected = metadata.finalizers.iter().any(|name| name == PROTECTION_FINALIZER);
+            let is_waking = pod.and_then(hibernation::restored_from).is_some();
+            if !is_protected || !is_waking || only_copy(claim).is_none() {
+                return Self::Terminating;
+            }
         }
         if awaits_data_source(claim) {
             return Self::AwaitsDataSource;
@@ -101,6 +112,12 @@ impl ClaimAvailability {
             availability => availability,
         }
     }
+}
+
+/// Returns the snapshot that has the only copy of the claim's files, if they are on no node.
+#[must_use]
+pub fn only_copy(claim: &PersistentVolumeClaim) -> Option<&ClaimOrigin> {
+    pending_restore(claim).filter(|origin| origin.reason != RestoreReason::DataSource.as_str())
 }
 
 /// The reason a pod cannot use a claim on a node.

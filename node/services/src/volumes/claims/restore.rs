@@ -6,12 +6,12 @@ use std::time::Duration;
 use boss_base::{backoff::Backoff, tasks::OnExit};
 use boss_node_host::volumes::claim_uid;
 use boss_proto::{
-    claims::{Reclaim, RestoreReason, pending_restore, policy},
+    claims::{PROTECTION_FINALIZER, Reclaim, RestoreReason, pending_restore, policy},
     ids::Uid,
     key::Key,
     lifetime::unix_ms,
     object::Resource,
-    v1::{ObjectReference, PersistentVolumeClaim},
+    v1::{ObjectMeta, ObjectReference, PersistentVolumeClaim},
 };
 
 use super::{Error, NodeClaims};
@@ -58,13 +58,14 @@ impl NodeClaims {
     pub(super) async fn restore_files(&self, uid: &Uid, key: &Key) -> Result<(), Error> {
         let workspace = self.volumes.claims().restore_directory(uid);
         let _locked = self.snapshots.lock(workspace.clone()).await;
-        let claim = self.get_own(uid, key).await?.filter(|claim| {
-            self.is_bound_here(claim)
-                && claim
-                    .metadata
-                    .as_ref()
-                    .is_some_and(|metadata| metadata.deletion_timestamp.is_none())
-        });
+        // The finalizer keeps a deleted claim for the pod that wakes with it.
+        let is_wanted = |metadata: &ObjectMeta| {
+            metadata.deletion_timestamp.is_none()
+                || metadata.finalizers.iter().any(|name| name == PROTECTION_FINALIZER)
+        };
+        let claim = self.get_own(uid, key).await?;
+        let claim =
+            claim.filter(|claim| self.is_bound_here(claim) && claim.metadata.iter().all(is_wanted));
         let Some(mut claim) = claim else { return Ok(()) };
         let Some(origin) = pending_restore(&claim).cloned() else { return Ok(()) };
         let owned_claim = claim.clone();
