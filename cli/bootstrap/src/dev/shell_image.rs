@@ -44,13 +44,13 @@ pub fn preload(cluster: &Cluster) -> io::Result<()> {
 /// Builds the image archive, in the format of `docker save`.
 pub fn build() -> io::Result<Vec<u8>> {
     let mut layer = Builder::new(Vec::new());
-    let mut libraries = BTreeSet::new();
+    let mut programs = Vec::new();
     for program in PROGRAMS {
         let Some(path) = find(program) else { continue };
         add(&mut layer, Path::new("bin").join(program), 0o755, &fs::read(&path)?)?;
-        libraries.extend(shared_libraries(&path)?);
+        programs.push(path);
     }
-    for library in libraries {
+    for library in shared_libraries(&programs)? {
         let relative = library.strip_prefix("/").unwrap_or(&library).to_owned();
         add(&mut layer, relative, 0o755, &fs::read(&library)?)?;
     }
@@ -84,10 +84,10 @@ fn find(program: &str) -> Option<PathBuf> {
     BIN_DIRS.iter().map(|dir| Path::new(dir).join(program)).find(|path| path.is_file())
 }
 
-/// Returns the shared libraries that a program needs: none if it is statically linked.
-fn shared_libraries(program: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns the shared libraries that the programs need.
+fn shared_libraries(programs: &[PathBuf]) -> io::Result<BTreeSet<PathBuf>> {
     let mut ldd =
-        Command::new("ldd").arg(program).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+        Command::new("ldd").args(programs).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let mut text = String::new();
     if let Some(mut stdout) = ldd.stdout.take() {
         stdout.read_to_string(&mut text)?;
