@@ -111,7 +111,8 @@ STAGES = [
         for provider in ("process", "container", "oci")
     ),
     emulated_tests("kvm", KVM, fast_cpu=True),
-    emulated_tests("vm", "test(/^conformance::providers::vm::.*::the_short_set/)", fast_cpu=True),
+    # If QEMU counts instructions, a nested guest can deadlock, and its timeout then takes hours to pass.
+    emulated_tests("vm", "test(/^conformance::providers::vm::.*::the_short_set/)", fast_cpu=False),
     # Before Linux 6.16, containers read lazily loaded images through loop devices.
     emulated_tests("lazy-images", "kind(test) and test(/^images::lazy::/) and not test(/::long::/)", fast_cpu=True),
     emulated_command("memory", f"chaos-tests/memory/pressure.py {PROGRAMS} {TOOLS}/criu/criu"),
