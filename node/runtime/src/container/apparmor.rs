@@ -1,12 +1,15 @@
 //! Loads the AppArmor profile of containers, and decides which of them get it.
 
-use std::{io, process::Stdio, time::Duration};
+use std::{io, path::Path, process::Stdio, time::Duration};
 
 use boss_base::apparmor;
 use boss_sandbox::{Spec, Workload};
 use tokio::{io::AsyncWriteExt, process::Command, sync::Mutex};
 
-const SOURCE: &[u8] = include_bytes!("boss-default.apparmor");
+const SOURCE: &str = include_str!("boss-default.apparmor");
+/// Without a declared ABI, AppArmor 3 and later ignore network rules on most kernels. Earlier
+/// versions have neither this file nor the declaration.
+const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 const PARSER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,8 +53,11 @@ async fn load() -> io::Result<()> {
     command.env("PATH", "/usr/local/sbin:/usr/sbin:/sbin:/usr/bin");
     command.args(["--replace", "--skip-cache"]).kill_on_drop(true);
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let abi = if Path::new(ABI_FILE).exists() { "abi <abi/3.0>,\n" } else { "" };
+    let source = format!("{abi}{SOURCE}");
     let mut parser = command.spawn()?;
-    let written = parser.stdin.as_mut().expect("stdin is a pipe").write_all(SOURCE).await;
+    let written =
+        parser.stdin.as_mut().expect("stdin is a pipe").write_all(source.as_bytes()).await;
     let output = parser.wait_with_output().await?;
     if output.status.success() {
         return written;
