@@ -10,17 +10,22 @@ use std::{
     path::Path,
 };
 
+use boss_chunks::Entry;
 use rustix::{
     fs::{
-        Advice, Mode, OFlags, ResolveFlags, XattrFlags, fadvise, fstat, major, minor, openat2,
-        setxattr,
+        Advice, CWD, FileType, Mode, OFlags, ResolveFlags, XattrFlags, fadvise, fstat, major,
+        makedev, minor, mknodat, openat2, setxattr,
     },
     mount::{
         FsOpenFlags, FsPickFlags, MountFlags, UnmountFlags, fsconfig_reconfigure, fsopen, fspick,
     },
 };
 
-use crate::{erofs::BLOCK, set_field};
+use crate::{
+    Tree,
+    erofs::{self, BLOCK},
+    set_field,
+};
 
 /// The first release with ID-mapped mounts and file handles for EROFS.
 const KERNEL_MIN: [u32; 2] = [5, 19];
@@ -35,28 +40,69 @@ const LOOP_FLAGS: u32 = 1 | 4 | 16;
 /// Another process can take a free loop device first.
 const LOOP_ATTEMPTS_MAX: usize = 1_000;
 
-/// Returns the reason why this process cannot mount devices, with the next step.
-pub fn check_support() -> Result<(), String> {
+/// Returns the reason why this process cannot mount devices, with the next step. It may mount one
+/// in `scratch`, a new directory that it removes again.
+pub fn check_support(scratch: &Path) -> Result<(), String> {
     let users = fs::read_to_string("/proc/self/uid_map");
     let has_all_users = users.map_or(true, |map| map.contains(&u32::MAX.to_string()));
     if !rustix::process::geteuid().is_root() || !has_all_users {
         return Err("the agent is not root: run it as root".to_owned());
     }
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    #[expect(unsafe_code, reason = "rustix is built without its wrapper")]
-    // SAFETY: the call takes no pointer.
-    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
-    let minimum = if page_bytes > BLOCK { KERNEL_MIN_FOR_LARGE_PAGES } else { KERNEL_MIN };
-    if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).lt(minimum) {
-        let [major, minor] = minimum;
-        return Err(format!("Linux {release} is too old: install Linux {major}.{minor} or later"));
-    }
     for (path, module) in [(FUSE_DEVICE, "fuse"), (LOOP_CONTROL, "loop")] {
         File::open(path)
             .map_err(|error| format!("cannot open {path}: {error}: run modprobe {module}"))?;
     }
-    let erofs = fsopen("erofs", FsOpenFlags::FSOPEN_CLOEXEC);
-    erofs.map(drop).map_err(|error| format!("cannot use EROFS: {error}: run modprobe erofs"))
+    // This loads the module, if it is installed.
+    fsopen("erofs", FsOpenFlags::FSOPEN_CLOEXEC).map_err(|error| {
+        format!(
+            "cannot use EROFS: {error}: install the kernel module erofs, which Ubuntu has in the \
+             package linux-modules-extra-{release}, run modprobe erofs, and restart the agent"
+        )
+    })?;
+    #[expect(unsafe_code, reason = "rustix is built without its wrapper")]
+    // SAFETY: the call takes no pointer.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let minimum = if page_bytes > BLOCK { KERNEL_MIN_FOR_LARGE_PAGES } else { KERNEL_MIN };
+    if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).ge(minimum) {
+        return Ok(());
+    }
+    // A distribution may have backported the features without changing the version.
+    let [major, minor] = minimum;
+    probe_erofs(scratch).map_err(|error| {
+        format!("Linux {release} is too old ({error}): install Linux {major}.{minor} or later")
+    })
+}
+
+/// Mounts an empty image below `scratch`, and checks that it has file handles.
+#[expect(unsafe_code, reason = "rustix has no wrapper for name_to_handle_at")]
+pub(crate) fn probe_erofs(scratch: &Path) -> io::Result<()> {
+    let (path, target) = (scratch.join("image"), scratch.join("mount"));
+    let probe = || {
+        let mut root = Entry::default();
+        root.mode = libc::S_IFDIR;
+        let entries = [root];
+        let layout = erofs::layout(&Tree::new(&entries, "")?, &[0; 32], false)?;
+        fs::create_dir_all(scratch)?;
+        fs::write(&path, &layout.metadata)?;
+        File::options().write(true).open(&path)?.set_len(layout.size)?;
+        mount_erofs(&File::open(&path)?, 0, &target)?;
+        let root = File::open(&target)?;
+        // A `struct file_handle` with room for 128 bytes.
+        let (mut handle, mut mount_id) = ([0_u32; 34], 0_i32);
+        handle[0] = 128;
+        // SAFETY: the buffers are as large as the kernel is told, and outlive the call.
+        let result = unsafe {
+            let (fd, handle) = (root.as_raw_fd(), handle.as_mut_ptr());
+            let (call, flags) = (libc::SYS_name_to_handle_at, libc::AT_EMPTY_PATH);
+            libc::syscall(call, fd, c"".as_ptr(), handle, &raw mut mount_id, flags)
+        };
+        if result < 0 { Err(io::Error::other("its EROFS has no file handles")) } else { Ok(()) }
+    };
+    let result = probe();
+    unmount(&target);
+    let _ = fs::remove_dir_all(scratch);
+    result
 }
 
 /// Whether overlayfs follows redirects into data-only layers without `metacopy=on`, as it does since
@@ -138,7 +184,7 @@ pub(crate) fn mount_erofs(image: &File, metadata_bytes: u64, target: &Path) -> i
         // SAFETY: the request takes no argument.
         let number = checked(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })?;
         let path = format!("/dev/loop{number}");
-        let attached = File::open(&path).and_then(|device| {
+        let attached = open_loop_device(&path).and_then(|device| {
             // SAFETY: `config` has the size of `struct loop_config`, which the kernel only reads.
             checked(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, config.as_ptr()) })?;
             Ok(device)
@@ -159,6 +205,19 @@ pub(crate) fn mount_erofs(image: &File, metadata_bytes: u64, target: &Path) -> i
         return Ok(());
     }
     Err(io::Error::other("no loop device is free"))
+}
+
+/// Opens a loop device. The `/dev` of a container is a copy, which lacks the devices added since.
+fn open_loop_device(path: &str) -> io::Result<File> {
+    if !fs::exists(path)? {
+        let numbers = fs::read_to_string(path.replace("/dev/", "/sys/block/") + "/dev")?;
+        let (major, minor) = numbers.trim().split_once(':').unwrap_or_default();
+        let parse = |number: &str| number.parse().map_err(io::Error::other);
+        let (mode, device) = (Mode::RUSR | Mode::WUSR, makedev(parse(major)?, parse(minor)?));
+        // Another thread may be first.
+        let _ = mknodat(CWD, path, FileType::BlockDevice, mode, device);
+    }
+    File::open(path)
 }
 
 /// Creates the mount point, and mounts a file system on it.

@@ -74,7 +74,7 @@ impl Fixture {
 
     /// Returns `None` on a machine that cannot mount.
     fn mount(&self, tree: &Tree<'_>) -> Option<PathBuf> {
-        crate::check_support().ok()?;
+        crate::check_support(&self.dir.path().join("probe")).ok()?;
         let device = self.device(tree);
         self.fetch(&device, 0..device.chunk_count());
         let mut bytes = vec![0; device.size() as usize];
@@ -105,6 +105,32 @@ fn names(dir: &Path) -> Vec<String> {
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect()
+}
+
+#[test]
+#[expect(unsafe_code, reason = "unshare is unsafe because it can unshare the descriptor table")]
+fn an_image_is_mounted_although_dev_lacks_its_loop_device() {
+    use rustix::{
+        fs::{CWD, FileType, Mode, mknodat},
+        mount::{MountFlags, MountPropagationFlags, mount_change},
+        thread::{UnshareFlags, unshare_unsafe},
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let scratch = dir.path().join("probe");
+    if let Err(reason) = crate::check_support(&scratch) {
+        return boss_base::skip::missing(&reason);
+    }
+    let in_container = move || {
+        let control = fs::metadata("/dev/loop-control").unwrap().rdev();
+        // SAFETY: the descriptor table is not unshared.
+        unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.unwrap();
+        mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+        kernel::mount("tmpfs", Path::new("/dev"), "tmpfs", MountFlags::empty(), "").unwrap();
+        mknodat(CWD, "/dev/loop-control", FileType::CharacterDevice, Mode::RUSR, control).unwrap();
+        kernel::probe_erofs(&scratch)
+    };
+    std::thread::spawn(in_container).join().unwrap().unwrap();
+    assert_eq!(names(dir.path()), [""; 0]);
 }
 
 #[test]

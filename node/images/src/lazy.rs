@@ -85,7 +85,8 @@ impl Lazy {
 impl Images {
     /// Whether this node is configured and able to load images on demand.
     pub(crate) fn can_load_lazily(&self) -> bool {
-        self.options().lazy && self.lazy().support.get_or_init(boss_imagefs::check_support).is_ok()
+        let check = || boss_imagefs::check_support(&self.staging_path());
+        self.options().lazy && self.lazy().support.get_or_init(check).is_ok()
     }
 
     /// The reason why this node pulls whole layers, unless it is configured to.
