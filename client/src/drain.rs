@@ -1,5 +1,6 @@
 //! Decides which pods a drain evicts, and warns about the data that stays on the node.
 
+mod image_indexes;
 mod only_copies;
 mod snapshots;
 
@@ -12,6 +13,7 @@ use boss_proto::{
 };
 
 pub use self::{
+    image_indexes::RemainingImageIndex,
     only_copies::Drained,
     snapshots::{RemainingSnapshot, is_ready},
 };

@@ -64,7 +64,16 @@ impl Client {
         let send = |channel, request| async move {
             BlobsClient::new(channel).list_image_uses(request).await
         };
-        Ok(self.unary(v1::ListImageUsesRequest {}, send).await?.items)
+        Ok(self.unary(v1::ListImageUsesRequest::default(), send).await?.items)
+    }
+
+    /// Lists the ImageIndexes that only this node stores, and that pods elsewhere may read. For agents.
+    #[doc(hidden)]
+    pub async fn image_indexes_in_use(&self) -> Result<Vec<String>, Error> {
+        let send = |channel, request| async move {
+            BlobsClient::new(channel).list_image_uses(request).await
+        };
+        Ok(self.unary(v1::ListImageUsesRequest { indexes: true }, send).await?.indexes)
     }
 
     /// Returns which of these snapshots the node no longer needs to store. For agents.

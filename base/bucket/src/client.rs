@@ -1,7 +1,7 @@
 //! The requests to the bucket. Each has a timeout, and moves one object of bounded size.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{
         Arc, Mutex, PoisonError,
@@ -193,18 +193,24 @@ impl Bucket {
 
     /// Lists the objects below a directory, by their paths relative to it.
     pub(crate) async fn list(&self, directory: &str) -> Result<BTreeSet<String>, Error> {
+        Ok(self.sizes(directory).await?.into_keys().collect())
+    }
+
+    /// Like [`Self::list`], with the size of each object.
+    pub(crate) async fn sizes(&self, directory: &str) -> Result<BTreeMap<String, u64>, Error> {
         let path = self.locate(directory);
         let prefix = format!("{path}/");
         let mut objects = self.store.list(Some(&path));
-        let mut names = BTreeSet::new();
+        let mut sizes = BTreeMap::new();
         let mut last = None;
         let mut retries = self.retries();
         loop {
             match self.attempt(&path, Box::pin(objects.try_next())).await {
-                Ok(None) => return Ok(names),
+                Ok(None) => return Ok(sizes),
                 Ok(Some(object)) => {
                     let name = object.location.as_ref().strip_prefix(&prefix);
-                    if name.is_some_and(|name| names.insert(name.to_owned())) {
+                    if name.is_some_and(|name| sizes.insert(name.to_owned(), object.size).is_none())
+                    {
                         retries.reset();
                     }
                     last = Some(object.location);

@@ -1,7 +1,10 @@
 //! The snapshot data of one namespace: immutable objects, and for each snapshot the list of those
 //! that it needs. Only garbage collection deletes.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use bytes::Bytes;
 
@@ -49,6 +52,11 @@ impl Repository {
     /// Lists the names of all objects.
     pub async fn list(&self) -> Result<BTreeSet<String>, Error> {
         self.bucket.list(&self.objects).await
+    }
+
+    /// Returns the size of each object, by its name.
+    pub async fn sizes(&self) -> Result<BTreeMap<String, u64>, Error> {
+        self.bucket.sizes(&self.objects).await
     }
 
     /// Records every object that a snapshot needs, which protects them from garbage collection.

@@ -25,8 +25,8 @@ pub enum Drained {
 }
 
 impl Client {
-    /// Returns the node's pods, except those of DaemonSets, its claims, and the snapshots and built
-    /// images that have no other copy.
+    /// Returns the node's pods, except those of DaemonSets, its claims, the snapshots and built images
+    /// that have no other copy, and the ImageIndexes that pods of other nodes need.
     pub async fn objects_only_on(&self, node: &str) -> Result<Vec<Key>, Error> {
         let others = self.nodes_that_stay(node).await?;
         let stays = |name: &str| {
@@ -39,6 +39,8 @@ impl Client {
             let objects = objects.iter().filter(|object| is_only_on(object, node, stays));
             keys.extend(objects.filter_map(|object| object.key()));
         }
+        let indexes = self.remaining_image_indexes(&[node.to_owned()]).await?;
+        keys.extend(indexes.into_iter().map(|index| Key::cluster(Kind::ImageIndex, index.name)));
         Ok(keys)
     }
 

@@ -44,6 +44,10 @@ pub(super) async fn drain(client: &Client, mut params: Params) -> MethodResult {
         Ok(snapshots) => warnings.extend(snapshots.iter().map(ToString::to_string)),
         Err(error) => warnings.push(format!("cannot list the node's snapshots: {error}")),
     }
+    match client.remaining_image_indexes(&nodes).await {
+        Ok(indexes) => warnings.extend(indexes.iter().map(ToString::to_string)),
+        Err(error) => warnings.push(format!("cannot list the node's image indexes: {error}")),
+    }
     let should_evict = dry_run || blocked.is_empty();
     let mut pods = blocked;
     if should_evict {

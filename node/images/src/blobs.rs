@@ -61,6 +61,9 @@ impl Images {
         self.layers().lazy.names_of(digest).into_iter().find_map(|name| {
             let located = self.find_named(name, digest, false)?;
             let lazy = self.layers().lazy.get(&located.name);
+            if !self.options().lazy && self.layers().is_lazy(&located.name) {
+                return None;
+            }
             lazy.is_none_or(|lazy| self.mount(&lazy, None).is_ok()).then_some(located)
         })
     }

@@ -115,6 +115,12 @@ pub enum Error {
         /// Why the last source has failed.
         problem: String,
     },
+    /// No server has answered a request about an index.
+    #[error("the servers did not respond")]
+    NoServer,
+    /// Another request has the lease for indexing the image.
+    #[error("the image is being indexed already: try again")]
+    BeingIndexed,
     /// The sender of an archive disconnected early.
     #[error("the archive is truncated and was discarded; send it again")]
     Truncated,
@@ -170,6 +176,7 @@ impl Error {
         match self {
             Self::InvalidName(_) => "InvalidImageName",
             Self::NeverPulled(_) => "ErrImageNeverPull",
+            Self::BeingIndexed => boss_proto::image_indexes::BEING_INDEXED,
             Self::BadCredentials(_)
             | Self::NoSuchImage { .. }
             | Self::Denied { .. }
@@ -183,6 +190,7 @@ impl Error {
             | Self::Registry { .. }
             | Self::Truncated
             | Self::NoSource { .. }
+            | Self::NoServer
             | Self::NotFound(_)
             | Self::InUse(_)
             | Self::Needed { .. }

@@ -5,6 +5,7 @@ mod first_use;
 mod indexing;
 mod lease;
 mod listener;
+mod lookups;
 mod original;
 mod packs;
 mod remote;
@@ -19,7 +20,7 @@ use std::{
 };
 
 use boss_chunks::BlobId;
-use boss_client::Client;
+use boss_client::{Client, Error as ClientError};
 use boss_node_host::volumes::{Volumes, snapshots::SnapshotStore};
 use boss_proto::{
     image_indexes::Origin,
@@ -143,14 +144,7 @@ impl Images {
     }
 
     fn cluster(&self) -> Result<&Arc<Cluster>, Error> {
-        self.0.cluster.get().ok_or_else(|| failure("the agent has not reached the servers yet"))
-    }
-
-    async fn look_up_index(
-        &self,
-        image: &v1::IndexedImage,
-    ) -> Result<v1::ResolvedImageIndex, Error> {
-        self.call_index(request(Action::Lookup, image)).await
+        self.0.cluster.get().ok_or(Error::NoServer)
     }
 
     async fn call_index(
@@ -160,8 +154,13 @@ impl Images {
         // A pod's start waits for a lookup. Everything else should outlast an election.
         let timeout = SERVER_TIMEOUT * if request.action() == Action::Lookup { 1 } else { 6 };
         let call = Box::pin(self.cluster()?.deps.client.image_index(request));
-        let response = tokio::time::timeout(timeout, call).await;
-        response.map_err(|_| failure("the servers did not respond"))?.map_err(failure)
+        match tokio::time::timeout(timeout, call).await {
+            Err(_) | Ok(Err(ClientError::Unavailable(_) | ClientError::Timeout(_))) => {
+                Err(Error::NoServer)
+            }
+            Ok(Err(ClientError::Overloaded(_))) => Err(Error::NoServer),
+            Ok(response) => response.map_err(failure),
+        }
     }
 
     /// Runs short blocking work on the shared pool.

@@ -89,6 +89,13 @@ impl Images {
         self.options().lazy && self.lazy().support.get_or_init(check).is_ok()
     }
 
+    /// Whether a new sandbox may use the record. With `images.lazy = false`, what was loaded earlier
+    /// serves only the sandboxes that have it.
+    pub(super) fn is_allowed(&self, record: &Record) -> bool {
+        let is_cache = record.lazy.is_some() || record.is_collectable();
+        self.options().lazy || !is_cache || self.lazy_layers(&record.layers).is_empty()
+    }
+
     /// The reason why this node pulls whole layers, unless it is configured to.
     pub fn lazy_loading_problem(&self) -> Option<String> {
         if self.can_load_lazily() {

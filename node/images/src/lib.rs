@@ -56,7 +56,7 @@ use boss_base::{
 };
 use boss_guest::pack;
 use boss_node_host::disk::Ledger;
-use boss_proto::{image::Login, quantity::Bytes, v1::NodeImage};
+use boss_proto::{image::Login, image_indexes::PEER_PORT, quantity::Bytes, v1::NodeImage};
 use hyper_util::client::proxy::matcher::Matcher;
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};
 
@@ -155,7 +155,7 @@ impl Default for Options {
             registries: Registries::default(),
             // A smaller image is pulled about as fast as its index.
             index_bytes_min: 64 << 20,
-            peer_port: Some(0),
+            peer_port: Some(PEER_PORT),
         }
     }
 }
@@ -280,7 +280,7 @@ impl Images {
     /// of these credentials.
     fn find_authorized(&self, name: &Reference, credentials: &[Credentials]) -> Option<ImageGuard> {
         let index = self.index();
-        let record = index.find(name)?;
+        let record = index.find(name).filter(|record| self.is_allowed(record))?;
         let logins = credentials.iter().filter_map(|credentials| credentials.find(name));
         let mut logins = logins.map(|login| Access::for_login(index.fingerprint(login)));
         let is_public = record.access.includes(&Access::Public);
@@ -294,13 +294,13 @@ impl Images {
     /// Whether an image with this name exists, regardless of who may use it.
     #[must_use]
     pub fn has(&self, name: &Reference) -> bool {
-        self.index().find(name).is_some()
+        self.index().find(name).is_some_and(|record| self.is_allowed(record))
     }
 
     /// Finds the image with this name, regardless of who may use it.
     fn find_any(&self, name: &Reference) -> Option<(Record, ImageGuard)> {
         let index = self.index();
-        let record = index.find(name)?.clone();
+        let record = index.find(name).filter(|record| self.is_allowed(record))?.clone();
         let guard = self.hold_locked(index, &record.digest)?;
         Some((record, guard))
     }

@@ -191,7 +191,9 @@ impl Images {
         let present = self.find_any(&name.at(target.clone()));
         let present = present
             .filter(|(record, _)| keys.is_empty() || self.is_verified(&record.digest, name, keys));
-        if let Some((record, guard)) = present {
+        if let Some((record, guard)) = present
+            && !Box::pin(self.has_lost_source(&record)).await
+        {
             self.update_existing(record, name, &repository, &target).await?;
             return Ok(guard);
         }

@@ -18,6 +18,7 @@ use super::{
     digest::Hashing,
     guarded::DiskGuardReader,
     index::{Record, Source},
+    indexed::Subject,
     platform::Platform,
     resolved_names,
 };
@@ -100,12 +101,17 @@ impl Images {
         peers: &dyn Peers,
     ) -> Result<ImageGuard, Error> {
         let uid = resolved.snapshot_uid.clone();
-        if let Some((guard, _)) = self.snapshot(&uid) {
+        let digest = super::snapshots::snapshot_digest(&uid);
+        let present = || {
+            let is_allowed =
+                self.index().get(&digest).is_some_and(|record| self.is_allowed(record));
+            self.snapshot(&uid).filter(|_| is_allowed)
+        };
+        if let Some((guard, _)) = present() {
             return Ok(guard);
         }
-        let digest = super::snapshots::snapshot_digest(&uid);
         let _guard = self.lock_snapshot(&uid).await;
-        if let Some((guard, _)) = self.snapshot(&uid) {
+        if let Some((guard, _)) = present() {
             return Ok(guard);
         }
         let _used = self.uses().acquire([digest.clone()]);
@@ -134,6 +140,10 @@ impl Images {
         let _guard = self.transfer_lock(&digest).lock_owned().await;
         let _used = self.uses().acquire([digest.clone()]);
         let existing = self.index().get(&digest).cloned();
+        let is_replaced = |record: &Record| {
+            matches!(record.lazy, Some(Subject::Imported { .. })) && !self.is_allowed(record)
+        };
+        let existing = existing.filter(|record| !is_replaced(record));
         let mut blobs = Vec::new();
         let record = match existing {
             Some(record) if record.is_imported() => record,

@@ -15,7 +15,8 @@ pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems)
     let index_min_mib = section.number("index_min_mib", problems);
     let index_bytes_min =
         index_min_mib.map_or(default.index_bytes_min, |mib| mib.saturating_mul(1 << 20));
-    let peer_port = u16::try_from(section.number("peer_port", problems).unwrap_or(0)).ok();
+    let peer_port = section.number("peer_port", problems);
+    let peer_port = peer_port.map_or(default.peer_port, |port| u16::try_from(port).ok());
     let peer_port =
         peer_port.or_else(|| problems.none(section.path("peer_port"), "is above 65535"));
     let serves_peers = section.flag("serve_peers", problems).unwrap_or(true);

@@ -127,7 +127,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "images.peer_port",
-        "TCP port on which other nodes fetch image content; default 0, any free port",
+        "TCP port on which other nodes fetch image content; default 7403, or any free port if that is taken; 0 for any",
     ),
     (
         "images.serve_peers",

@@ -1,6 +1,6 @@
 //! The service that reports the usage of namespaces, and what they store on the disks of nodes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use boss_base::{clock::Clock, tasks::hand_off_if};
 use boss_proto::{
@@ -25,6 +25,8 @@ use super::permissions::authorize;
 
 /// The number of nodes that one request queries concurrently.
 const NODE_CONCURRENCY: usize = 32;
+/// After this time, the size of the bucket's images is estimated from their indexes.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves usage reports.
 #[derive(Clone)]
@@ -62,7 +64,11 @@ impl AccountingService {
             )));
         }
         let mut report = v1::DiskUsageReport::default();
-        let mut items = if node_name.is_empty() { disks::in_bucket(&view) } else { Vec::new() };
+        let mut items = Vec::new();
+        if node_name.is_empty() {
+            items = disks::in_bucket(&view);
+            items.extend(disks::images_in_bucket(&view, self.image_objects().await));
+        }
         let queries = stream::iter(names).map(|name: String| {
             let sessions = Arc::clone(&self.sessions);
             let caller_uid = identity.uid.clone();
@@ -80,6 +86,12 @@ impl AccountingService {
             report.nodes.extend(disk.map(|disk| v1::NodeDisk { node_name: name, ..disk }));
         }
         Ok(v1::DiskUsageReport { items: disks::sum(&view, &namespace, items), ..report })
+    }
+
+    /// Returns the size of each object with image content, unless the bucket cannot be listed.
+    async fn image_objects(&self) -> Option<BTreeMap<String, u64>> {
+        let images = self.sessions.storage().bucket().ok()?.images();
+        tokio::time::timeout(BUCKET_TIMEOUT, images.sizes()).await.ok()?.ok()
     }
 
     async fn read(

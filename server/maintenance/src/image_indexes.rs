@@ -1,7 +1,9 @@
-//! Deletes the ImageIndexes that nothing can use, copies the others to the bucket, and collects the
-//! bucket's unused image content. One task does it all, so a collection never overlaps an upload.
+//! Deletes the ImageIndexes that nothing can use, copies the others to the bucket, moves those that
+//! pods need off cordoned nodes, and collects the bucket's unused image content. One task does it
+//! all, so a collection never overlaps an upload.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
@@ -11,16 +13,20 @@ use boss_base::clock::Clock;
 use boss_bucket::{Error as BucketError, Repository};
 use boss_chunks::{BlobId, Index};
 use boss_proto::{
-    image_indexes::Origin,
+    image_indexes::{ImagesInUse, Origin, lacks_copy},
     key::Key,
     kind::Kind,
     v1::{self, ImageIndexSpec, image_content_call::Body},
 };
-use boss_raft_state::{Record, View};
+use boss_raft_state::{Event, Record, View, feasible::is_cordoned};
 use boss_server_controller::{
     Changes, Controller, ControllerContext, Error, Leader, NextRun, Write,
 };
-use boss_server_objects::image_indexes::{access, is_leased, object_name, spec};
+use boss_server_objects::{
+    image_indexes::{access, is_leased, object_name, spec},
+    nodes::{find_node, is_ready},
+    scan::scan,
+};
 use boss_server_sessions::Sessions;
 use bytes::Bytes;
 
@@ -28,6 +34,10 @@ use bytes::Bytes;
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval at which expired leases and deleted nodes are noticed, and uploads are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// A drain waits for a move, so a failed one is repeated sooner.
+const MOVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of nodes that are tried for one move.
+const TARGETS_MAX: usize = 3;
 
 /// Maintains the ImageIndexes during one term.
 pub(crate) struct ImageIndexes {
@@ -48,7 +58,7 @@ impl ImageIndexes {
     pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext { leader, sessions, clock, .. } = context;
         Self {
-            changes: leader.changes(&[Kind::ImageIndex]),
+            changes: leader.changes(&[Kind::ImageIndex, Kind::Node]),
             leader,
             sessions,
             clock,
@@ -121,6 +131,21 @@ impl ImageIndexes {
         Ok(())
     }
 
+    /// Moves an index to a node that stays, if there is one.
+    async fn move_index(&self, record: &Record) {
+        let Some(spec) = spec(record) else { return };
+        // In a fixed order, since images share content only on the same node.
+        let targets: Vec<String> = (self.leader.view().list(Kind::Node, None))
+            .filter(|record| record.node().is_some_and(|node| is_ready(node) && !is_cordoned(node)))
+            .map(|record| record.key.name.clone())
+            .take(TARGETS_MAX)
+            .collect();
+        for node in targets {
+            let Err(error) = self.sessions.move_image_index(spec, &node).await else { return };
+            tracing::warn!(index = record.key.name, node, %error, "cannot move an image index");
+        }
+    }
+
     fn records(&self) -> Vec<Arc<Record>> {
         self.leader.view().list(Kind::ImageIndex, None).cloned().collect()
     }
@@ -131,15 +156,18 @@ impl Controller for ImageIndexes {
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let (view, now_ms) = (self.leader.view(), self.clock.unix_millis());
-        let (unused, records): (Vec<_>, Vec<_>) = self.records().into_iter().partition(|record| {
-            spec(record).is_none_or(|spec| !is_leased(spec, now_ms) && !is_usable(&view, spec))
-        });
+        let Plan { unused, to_move, kept: records } = scan(&view, || Plan::new(&view, now_ms));
         drop(view);
         self.leader
             .write(unused.iter().map(|record| Write::delete_unchanged(record)).collect())
             .await?;
+        for record in &to_move {
+            self.move_index(record).await;
+        }
+        let next_run =
+            NextRun::Within(if to_move.is_empty() { RETRY_INTERVAL } else { MOVE_RETRY_INTERVAL });
         let Ok(bucket) = self.sessions.storage().bucket().map(boss_bucket::Bucket::images) else {
-            return Ok(NextRun::Within(RETRY_INTERVAL));
+            return Ok(next_run);
         };
         if let Err(error) = self.collect(&bucket).await {
             tracing::warn!(%error, "cannot delete unused image content from the bucket");
@@ -166,20 +194,69 @@ impl Controller for ImageIndexes {
             };
             self.leader.write(vec![Write::update(&record, object)]).await?;
         }
-        Ok(NextRun::Within(RETRY_INTERVAL))
+        Ok(next_run)
     }
 
     async fn changed(&mut self) {
-        self.changes.next().await;
+        self.changes.next_matching(is_relevant).await;
         tokio::time::sleep(PASS_INTERVAL).await;
     }
 }
 
+/// Of the changes to nodes, only a cordon starts a pass.
+fn is_relevant(event: &Event) -> bool {
+    let is_leaving = |record: &Record| record.node().is_some_and(is_cordoned);
+    event.record.kind() == Kind::ImageIndex
+        || (is_leaving(&event.record) && !event.previous.as_deref().is_some_and(is_leaving))
+}
+
+/// What one pass does with the ImageIndexes.
+#[derive(Default)]
+struct Plan {
+    unused: Vec<Arc<Record>>,
+    /// Those that pods need, and that only a cordoned node stores.
+    to_move: Vec<Arc<Record>>,
+    kept: Vec<Arc<Record>>,
+}
+
+impl Plan {
+    fn new(view: &View, now_ms: u64) -> Self {
+        // This reads every pod, and most passes do not need it.
+        let used = LazyCell::new(|| {
+            let pods = view.list(Kind::Pod, None).filter_map(|record| record.pod());
+            pods.collect::<ImagesInUse<'_>>()
+        });
+        let is_in_use = |spec: &ImageIndexSpec| used.contains(spec);
+        // A node that is down cannot send its copy.
+        let stays = |name: &str| {
+            find_node(view, name).is_none_or(|node| !is_ready(node) || !is_cordoned(node))
+        };
+        let mut plan = Self::default();
+        for record in view.list(Kind::ImageIndex, None) {
+            let list = match spec(record) {
+                Some(spec) if is_leased(spec, now_ms) => &mut plan.kept,
+                Some(spec) if is_usable(view, spec, &is_in_use) => {
+                    if lacks_copy(spec, stays) && is_in_use(spec) {
+                        plan.to_move.push(record.clone());
+                    }
+                    &mut plan.kept
+                }
+                _ => &mut plan.unused,
+            };
+            list.push(record.clone());
+        }
+        plan
+    }
+}
+
 /// Whether the index has a source, and a pod could still use its image.
-fn is_usable(view: &View, spec: &ImageIndexSpec) -> bool {
-    let has_node =
-        spec.nodes.iter().any(|node| view.get(&Key::cluster(Kind::Node, &**node)).is_some());
-    let has_source = has_node || (spec.in_bucket && spec.prepared);
+fn is_usable(
+    view: &View,
+    spec: &ImageIndexSpec,
+    is_in_use: &dyn Fn(&ImageIndexSpec) -> bool,
+) -> bool {
+    let has_node = spec.nodes.iter().any(|node| find_node(view, node).is_some());
+    let has_source = has_node || (spec.in_bucket && (spec.prepared || is_in_use(spec)));
     let Some(image) = spec.image.as_ref().filter(|_| has_source) else { return false };
     if Origin::of(image) != Some(Origin::PodSnapshot) {
         return true;

@@ -44,6 +44,11 @@ pub fn object_name(spec: &ImageIndexSpec, blob: impl std::fmt::Display) -> Strin
     format!("{}.{blob}", spec.scope)
 }
 
+/// Returns the scope in an [`object_name`].
+pub fn scope_of(object_name: &str) -> &str {
+    object_name.rsplit_once('.').unwrap_or_default().0
+}
+
 /// Applies a node's request to the result of [`current`].
 pub fn apply(spec: &mut ImageIndexSpec, update: &ImageIndexUpdate, now_ms: u64) {
     let Some(request) = &update.request else { return };

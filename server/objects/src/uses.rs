@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, HashMap};
 
 use boss_proto::{
-    claims::{RestoreReason, awaits_data_source, pending_restore},
+    claims::{awaits_data_source, pending_restore},
     hibernation,
     ids::NodeName,
     image::Reference,
+    image_indexes::{self, ImagesInUse, is_same_repository},
     intent::PodPhase,
     key::Key,
     kind::Kind,
@@ -17,7 +18,7 @@ use boss_proto::{
     storage_snapshots::mounted_by,
     v1::{self, Pod},
 };
-use boss_raft_state::{Record, View};
+use boss_raft_state::{Record, View, feasible::claims::only_copy};
 
 use crate::{
     jobs::finished_condition,
@@ -145,7 +146,7 @@ fn of(user: &Record) -> Vec<Use> {
     } else if let Some(claim) = user.claim() {
         let source = claim.spec.as_ref().and_then(|spec| spec.data_source.as_ref());
         if let Some(origin) = pending_restore(claim) {
-            let is_only_copy = origin.reason != RestoreReason::DataSource.as_str();
+            let is_only_copy = only_copy(claim).is_some();
             let identity = Identity::Uid(origin.snapshot_uid.clone());
             add(Kind::StorageSnapshot, &origin.snapshot_name, identity, is_only_copy);
         } else if let Some(source) = source.filter(|_| awaits_data_source(claim)) {
@@ -214,12 +215,18 @@ pub fn images(view: &View, node: &NodeName) -> Vec<v1::ImageUse> {
     uses.into_values().collect()
 }
 
-fn is_same_repository(one: &str, other: &str) -> bool {
-    let repository = |image: &str| {
-        let reference = image.parse::<Reference>().ok()?;
-        Some((reference.registry().to_owned(), reference.repository().to_owned()))
+/// Lists the ImageIndexes that only this node stores, and that pods elsewhere may read.
+pub fn image_indexes(view: &View, node: &NodeName) -> Vec<String> {
+    let is_elsewhere = |pod: &&Pod| pod.spec.iter().all(|spec| spec.node_name != node.as_str());
+    let pods = view.list(Kind::Pod, None).filter_map(|record| record.pod());
+    let used: ImagesInUse<'_> = pods.filter(is_elsewhere).collect();
+    let is_needed = |spec| {
+        image_indexes::lacks_copy(spec, |other| other != node.as_str()) && used.contains(spec)
     };
-    repository(one).is_some_and(|one| Some(one) == repository(other))
+    view.list(Kind::ImageIndex, None)
+        .filter(|record| crate::image_indexes::spec(record).is_some_and(is_needed))
+        .map(|record| record.key.name.clone())
+        .collect()
 }
 
 /// Returns the images, by digest, that the files of a pod are on top of.

@@ -196,6 +196,9 @@ async fn reader_killed(world: &mut World, step: Step) -> Done {
     world.cluster.start_node(reader.node);
     kills::wait_for_agents(world).await?;
     reader.read(world, 6).await?;
+    world.must(&reader.namespace, &format!("delete pod {POD}")).await?;
+    let node = world.cluster.node_name(reader.node).to_owned();
+    world.must("", &format!("image pull {} --node {node}", reader.data.name)).await?;
     reader.finish(world).await
 }
 
@@ -206,6 +209,9 @@ async fn without_login(world: &mut World, step: Step) -> Done {
     reader.create_pod(world, "default", &image.name).await?;
     let refused = wait_for_status(world, "default", "refuses access").await;
     refused.map_err(|fault| Fault { guarantee: Guarantee::TenantsAreIsolated, ..fault })?;
+    // The fallback to the registry must use the login of the pod that runs.
+    reader.corrupt(world, true);
+    reader.read(world, 3).await?;
     world.must("default", &format!("delete pod {POD}")).await?;
     reader.finish(world).await
 }

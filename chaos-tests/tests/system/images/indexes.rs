@@ -15,12 +15,12 @@ use boss_proto::{quantity::Bytes, v1};
 use super::fixture::Fixture;
 
 impl Fixture {
-    async fn mount(&self, pod: &str, node: &str, data: &str) {
+    pub(super) async fn mount(&self, pod: &str, node: &str, data: &str) {
         let pod = data_images::reader(pod, node, data, "localhost/shell", &["sleep", "600"]);
         self.apply(&pod.to_string()).await;
     }
 
-    async fn assert_reads(&self, pod: &str, data: &DataImage, file: usize) {
+    pub(super) async fn assert_reads(&self, pod: &str, data: &DataImage, file: usize) {
         let text = self.sh(pod, &format!("cat /data/{file}/file")).await;
         assert!(text == data.files[file], "file {file} differs in pod {pod}");
     }
@@ -52,6 +52,8 @@ async fn prepared_images_share_their_files_and_start_without_the_layers_in_the_r
     test.assert_reads("reader", &data, 5).await;
     test.succeed("delete pod reader").await;
     test.wait_for_output("get imageindexes -o yaml", "prefetchList").await;
+    let names = test.succeed("image prepare localhost/shell localhost/shell:latest").await;
+    assert_eq!(names.matches(" unchanged\n").count(), 1, "{names}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -211,7 +213,7 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_pod_keeps_reading_after_the_node_with_the_index_is_drained_and_deleted() {
+    async fn a_pod_keeps_reading_after_the_node_with_the_index_is_deleted() {
         if !requirements::is_root() {
             return;
         }
@@ -219,7 +221,6 @@ mod long {
         let data = DataImage::push(&test.registry, "data:1").await.unwrap();
         test.succeed(&format!("image prepare {} --node node-1", data.name)).await;
         test.mount("reader", "node-2", &data.name).await;
-        test.succeed("drain node-1").await;
         test.assert_reads("reader", &data, 0).await;
         test.cluster.stop_node(0).await;
         test.succeed("delete node node-1").await;

@@ -2,6 +2,7 @@
 //! before the agent runs, and covers servers and iptables-legacy too.
 
 use boss_base::firewall::{self, BlockingChain, Manager, Packet, Traffic};
+use boss_proto::image_indexes::PEER_PORT;
 use bossctl_args::Service;
 
 use super::{
@@ -43,6 +44,7 @@ fn required_traffic(machine: &Machine, services: &[Service]) -> Vec<Traffic> {
     let mut needed = Vec::new();
     if services.contains(&Service::Node) {
         needed.extend([Traffic::Forwarded, Traffic::Dns, Traffic::Port("udp", VXLAN_PORT)]);
+        needed.extend(image_port(machine).map(|port| Traffic::Port("tcp", port)));
     }
     if services.contains(&Service::Server) {
         for (key, default) in [("listen.api", "0.0.0.0:7400"), ("listen.peer", "0.0.0.0:7401")] {
@@ -54,6 +56,16 @@ fn required_traffic(machine: &Machine, services: &[Service]) -> Vec<Traffic> {
         }
     }
     needed
+}
+
+/// Returns the port on which other nodes fetch image content, if it is fixed.
+fn image_port(machine: &Machine) -> Option<u16> {
+    let setting = |key| machine.setting(Service::Node, key);
+    if setting("images.serve_peers").and_then(|value| value.as_bool()) == Some(false) {
+        return None;
+    }
+    let port = setting("images.peer_port").and_then(|value| value.as_integer());
+    port.map_or(Some(PEER_PORT), |port| u16::try_from(port).ok()).filter(|port| *port != 0)
 }
 
 /// Returns a sample packet. Addresses and the uplink are not known before the agent runs.

@@ -78,6 +78,12 @@ impl Images {
         Ok(FirstUse::Whole(None))
     }
 
+    /// Whether the image was loaded lazily, and the servers know no source of its content any more.
+    pub(crate) async fn has_lost_source(&self, record: &Record) -> bool {
+        let Some(subject) = &record.lazy else { return false };
+        self.remote(subject).refresh().await.is_ok_and(|index| !index.has_source())
+    }
+
     /// Loads a snapshot or an imported image of other nodes from its index, if it has one.
     pub async fn load_resolved(
         &self,

@@ -1,10 +1,10 @@
-//! Indexes an image, layer by layer, and publishes the result.
+//! Indexes an image, layer by layer, or copies its index from another node, and publishes the result.
 
 use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
     io,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -16,7 +16,7 @@ use boss_proto::{
     v1::{self, image_index_request::Action},
 };
 
-use super::{Subject, failure, lease::Lease, lock, original::Original, packs, request};
+use super::{Cluster, Subject, failure, lease::Lease, lock, original::Original, packs, request};
 use crate::{Credentials, Digest, Error, Images, digest};
 
 /// A catalog with more chunks starts again from the most recently used images. Each takes about 100
@@ -106,7 +106,7 @@ impl Catalog {
 }
 
 impl Images {
-    /// Serves one of the two steps of `bossctl image prepare`, and returns the resolved image.
+    /// Serves a move, or one of the two steps of `bossctl image prepare`, and returns the resolved image.
     pub async fn prepare(&self, call: v1::PrepareCall) -> Result<v1::IndexedImage, Error> {
         let image = call.image.unwrap_or_default();
         let credentials = match &call.request.unwrap_or_default().docker_config[..] {
@@ -123,9 +123,10 @@ impl Images {
             };
             return Ok(subject.to_proto());
         }
-        let lease = self.acquire_lease(&image, Vec::new()).await?;
-        let lease =
-            lease.ok_or_else(|| failure("the image is being indexed already: try again"))?;
+        let lease = self.acquire_lease(&image, Vec::new()).await?.ok_or(Error::BeingIndexed)?;
+        if call.is_move {
+            return self.copy_index(&lease).await.map(|()| image);
+        }
         let original = match self.local_original(&image).await {
             // The record could be that of the same manifest in another tenant's repository.
             Ok(original) if !is_pulled || self.has(&image.name.parse()?) => original,
@@ -151,16 +152,65 @@ impl Images {
 
     pub(super) async fn index_image(&self, lease: &Lease, original: Original) -> Result<(), Error> {
         let started = self.monotonic();
-        let failed = || Error::io("store an index in", &self.settings().dir);
-        let dir = self.cluster()?.packs.directory(&image_indexes::name(&lease.image));
-        let dir = dir.map_err(failed())?;
-        boss_base::files::create_private_directory(&dir).map_err(failed())?;
-        let mut publish = request(Action::Publish, &lease.image);
+        let dir = self.create_index_dir(lease)?;
+        let (mut layers, mut bytes) = (Vec::new(), 0);
         for position in 0..original.layers.len() {
-            let (layer, bytes) = self.index_layer(lease, &dir, &original, position).await?;
-            publish.layers.push(layer);
-            publish.bytes += bytes;
+            let (layer, new_bytes) = self.index_layer(lease, &dir, &original, position).await?;
+            layers.push(layer);
+            bytes += new_bytes;
         }
+        self.publish(lease, dir, layers, bytes).await?;
+        let duration = self.monotonic().saturating_sub(started);
+        tracing::info!(image = lease.image.name, bytes, ?duration, "indexed an image");
+        Ok(())
+    }
+
+    /// Becomes the source of a pulled image, without its registry.
+    async fn copy_index(&self, lease: &Lease) -> Result<(), Error> {
+        let v1::IndexedImage { name, private, .. } = &lease.image;
+        let remote = self.remote(&Subject::Pulled { name: name.clone(), is_private: *private });
+        let (index, dir) = (remote.refresh().await?, self.create_index_dir(lease)?);
+        let mut bytes = 0;
+        for layer in remote.layers().await? {
+            let blobs =
+                Index::decode(&remote.read_blob(&index, layer.id).await?).map_err(failure)?;
+            for id in [blobs.packs, blobs.manifest, vec![layer.id]].concat() {
+                let path = dir.clone();
+                let link = move |Cluster { packs, .. }: &Cluster| {
+                    Directory { packs, path: &path, verified: &mut HashSet::new() }.link(id)
+                };
+                if !self.run_pooled(link).await? {
+                    let (blob, path) = (remote.read_blob(&index, id).await?, dir.clone());
+                    bytes += blob.len() as u64;
+                    let put = self.run_pooled(move |cluster| cluster.packs.put(&path, id, &blob));
+                    put.await?.map_err(self.store_error())?;
+                }
+            }
+        }
+        self.publish(lease, dir, index.spec.layers.clone(), bytes).await
+    }
+
+    fn create_index_dir(&self, lease: &Lease) -> Result<PathBuf, Error> {
+        let dir = self.cluster()?.packs.directory(&image_indexes::name(&lease.image));
+        let dir = dir.map_err(self.store_error())?;
+        boss_base::files::create_private_directory(&dir).map_err(self.store_error())?;
+        Ok(dir)
+    }
+
+    fn store_error(&self) -> impl FnOnce(io::Error) -> Error {
+        Error::io("store an index in", &self.settings().dir)
+    }
+
+    /// Completes the directory, and makes this node the source of the image.
+    async fn publish(
+        &self,
+        lease: &Lease,
+        dir: PathBuf,
+        layers: Vec<v1::IndexedLayer>,
+        bytes: u64,
+    ) -> Result<(), Error> {
+        let publish =
+            v1::ImageIndexRequest { layers, bytes, ..request(Action::Publish, &lease.image) };
         let spec = v1::ImageIndexSpec {
             image: Some(lease.image.clone()),
             layers: publish.layers.clone(),
@@ -169,18 +219,11 @@ impl Images {
         };
         let completed =
             self.run_pooled(move |cluster| packs::complete(&cluster.packs, &dir, &spec));
-        completed.await?.map_err(failed())?;
+        completed.await?.map_err(self.store_error())?;
         if self.call_index(publish.clone()).await?.spec.unwrap_or_default().layers != publish.layers
         {
             return Err(failure("the lease for indexing the image has expired: try again"));
         }
-        let duration = self.monotonic().saturating_sub(started);
-        tracing::info!(
-            image = lease.image.name,
-            bytes = publish.bytes,
-            ?duration,
-            "indexed an image"
-        );
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use boss_base::tls::Slots;
 use boss_client::tunnel::{Frames, write_message};
-use boss_proto::v1;
+use boss_proto::{image_indexes::PEER_PORT, v1};
 use prost::Message;
 use ring::hmac;
 use tokio::{
@@ -75,7 +75,15 @@ impl Images {
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let listener = TcpListener::bind(address).await?;
+        let listener = match TcpListener::bind(address).await {
+            // Several agents can share a machine.
+            Err(error)
+                if error.kind() == io::ErrorKind::AddrInUse && address.port() == PEER_PORT =>
+            {
+                TcpListener::bind((address.ip(), 0)).await?
+            }
+            bound => bound?,
+        };
         let address = listener.local_addr()?;
         tracing::info!(%address, "serving image content to other nodes");
         let store = self.clone();

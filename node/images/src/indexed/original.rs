@@ -3,12 +3,16 @@
 
 use std::{io::Read, path::PathBuf, sync::Arc, time::Duration};
 
-use boss_proto::{image_indexes::Origin, snapshots, v1};
+use boss_proto::{
+    image_indexes::Origin,
+    snapshots,
+    v1::{self, image_index_request::Action},
+};
 use futures_util::future::{BoxFuture, join};
 use tokio::sync::mpsc;
 use tokio_util::io::SyncIoBridge;
 
-use super::{Subject, failure};
+use super::{Subject, failure, request};
 use crate::{
     Credentials, Digest, Error, Images, Peers, Reference,
     documents::Descriptor,
@@ -215,14 +219,11 @@ impl Images {
     pub(super) async fn remote_original(
         &self,
         image: &v1::IndexedImage,
-        v1::ResolvedImageIndex { pod_namespace, pod_name, .. }: &v1::ResolvedImageIndex,
+        pod_namespace: &str,
     ) -> Result<Original, Error> {
         let originals = &self.cluster()?.deps.originals;
         let name = match Origin::of(image) {
-            Some(Origin::Registry) => {
-                let credentials = originals.credentials(pod_namespace, pod_name).await;
-                return Ok(self.registry_original(&image.name.parse()?, &credentials).await?.1);
-            }
+            Some(Origin::Registry) => return self.users_original(image).await,
             Some(Origin::Import) => image.name.clone(),
             Some(Origin::PodSnapshot) => snapshots::image(&image.name),
             Some(Origin::StorageSnapshot) | None => return Err(failure("there is no other copy")),
@@ -234,5 +235,19 @@ impl Images {
         }
         let layers = content.layers.iter().flat_map(|layer| layer.digest.parse()).collect();
         Ok(Original { layers, location: Location::Nodes(resolved.nodes, peers) })
+    }
+
+    /// Resolves an image in its registry, with the pull secrets of the pods that run it here.
+    async fn users_original(&self, image: &v1::IndexedImage) -> Result<Original, Error> {
+        let v1::ResolvedImageIndex { users, pod_namespace, pod_name, .. } =
+            self.call_index(request(Action::ListUsers, image)).await?;
+        let users = users.iter().filter_map(|user| user.split_once('/'));
+        // A server of release 0.5.0 names one pod instead.
+        let named = (!pod_name.is_empty()).then_some((&*pod_namespace, &*pod_name));
+        let mut credentials = Vec::new();
+        for (namespace, pod) in users.chain(named) {
+            credentials.extend(self.cluster()?.deps.originals.credentials(namespace, pod).await);
+        }
+        Ok(self.registry_original(&image.name.parse()?, &credentials).await?.1)
     }
 }

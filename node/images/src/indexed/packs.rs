@@ -1,7 +1,8 @@
-//! Keeps the blobs of the images that this node has indexed. They are a cache: the original stays in
-//! its registry, or on the nodes that keep an imported or built image.
+//! Keeps the blobs of the images that this node has indexed. They are a cache, because the original
+//! stays in its registry or on other nodes, unless pods read them whose logins may have expired.
 
 use std::{
+    collections::HashSet,
     fs::{self, File},
     io,
     os::unix::fs::{FileExt, MetadataExt},
@@ -24,7 +25,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 
 use super::{Cluster, failure, lock, request};
-use crate::{Error, Images, REVIEW_UIDS_MAX};
+use crate::{Error, Images, REVIEW_UIDS_MAX, index::Record, pinned::SERVER_TIMEOUT};
 
 /// The file with the image's `ImageIndexSpec`. Its modification time is the time of last use.
 const SPEC_FILE: &str = "spec";
@@ -148,6 +149,8 @@ impl Images {
         if let Ok(mut catalogs) = cluster.catalogs.try_lock() {
             catalogs.retain(|_, catalog| catalog.last_used_s + CATALOG_IDLE_S > self.now_s());
         }
+        let store = self.clone();
+        self.run_pooled(move |_| store.remove_unused_lookups()).await?;
         let review = |names| Box::pin(cluster.deps.client.review_image_indexes(names));
         for stored in self.run_pooled(Cluster::stored).await?.chunks(REVIEW_UIDS_MAX) {
             let names = stored.iter().map(|(name, _)| name.clone()).collect();
@@ -175,6 +178,23 @@ impl Images {
         self.run_pooled(remove).await?.map_err(failure)
     }
 
+    /// Returns the names of the ImageIndexes that pods may read; `None` if no server responds.
+    async fn indexes_in_use(&self) -> Option<HashSet<String>> {
+        let elsewhere = Box::pin(self.cluster().ok()?.deps.client.image_indexes_in_use());
+        let elsewhere = tokio::time::timeout(SERVER_TIMEOUT, elsewhere).await.ok()?.ok()?;
+        let index = self.index();
+        let is_used = |record: &&Record| {
+            record
+                .layers
+                .iter()
+                .any(|layer| self.layers().is_lazy(layer) && self.uses().is_in_use(layer))
+        };
+        let here = index.all().filter(is_used).filter_map(|record| record.lazy.as_ref());
+        Some(
+            here.map(|subject| image_indexes::name(&subject.to_proto())).chain(elsewhere).collect(),
+        )
+    }
+
     async fn evict_packs(self, name: String, dir: PathBuf) {
         let Ok(guard) = self.index_lock(&name).try_lock_owned() else { return };
         let image = read_spec(&dir).and_then(|spec| spec.image).unwrap_or_default();
@@ -191,14 +211,22 @@ impl Images {
 
 impl Store for Packs {
     fn items(&self, _: Scope) -> BoxFuture<'_, Vec<Item>> {
-        let store = self.0.clone();
-        let list = move |cluster: &Cluster| {
-            let item = |(name, dir): (String, PathBuf)| {
-                Item::new(Owner::default(), DataKind::ImageIndexes, [dir.clone()])
-                    .removable(last_used_s(&dir), store.clone().evict_packs(name, dir))
+        let store = &self.0;
+        Box::pin(async move {
+            let stored = store.run_pooled(Cluster::stored).await.unwrap_or_default();
+            if stored.is_empty() {
+                return Vec::new();
+            }
+            let (in_use, own) = (store.indexes_in_use().await, store.clone());
+            let item = move |(name, dir): (String, PathBuf)| {
+                let item = Item::new(Owner::default(), DataKind::ImageIndexes, [dir.clone()]);
+                if in_use.as_ref().is_none_or(|in_use| in_use.contains(&name)) {
+                    return item;
+                }
+                item.removable(last_used_s(&dir), own.clone().evict_packs(name, dir))
             };
-            cluster.stored().into_iter().map(item).collect::<Vec<_>>()
-        };
-        Box::pin(async move { self.0.run_pooled(list).await.unwrap_or_default() })
+            let items = store.run_pooled(move |_| stored.into_iter().map(item).collect());
+            items.await.unwrap_or_default()
+        })
     }
 }

@@ -23,7 +23,8 @@ use crate::{Error, Images};
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A node whose agent only restarts is back before its images are indexed again.
 const REINDEX_DELAY: Duration = Duration::from_secs(10);
-/// A read fails after this time without a source, unless a node is indexing the image.
+/// A read fails after this time without a source, unless a node is indexing the image or no server
+/// responds.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The limit even then.
 const REINDEX_TIMEOUT: Duration = Duration::from_secs(900);
@@ -57,6 +58,10 @@ pub(super) struct Remotes {
 }
 
 impl Remotes {
+    pub(super) fn subjects(&self) -> impl Iterator<Item = &Subject> {
+        self.by_subject.keys()
+    }
+
     pub(super) fn free_idle(&mut self, now: Duration) {
         self.by_subject.retain(|_, remote| {
             let mut state = lock(&remote.state);
@@ -82,6 +87,8 @@ struct State {
     used_at: Duration,
     refreshed_at: Duration,
     reindexed_at: Duration,
+    /// Whether the last lookup has reached no server.
+    is_offline: bool,
     /// When and why indexing the image again has last failed.
     reindex_failure: Option<(Duration, String)>,
 }
@@ -121,13 +128,22 @@ impl Remote {
 
     /// Returns verified chunks, of at most 15 MiB together. Waits while a source may come back.
     pub(crate) async fn fetch(&self, ids: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, Error> {
-        let started = self.store.monotonic();
+        let mut started = self.store.monotonic();
         let mut deadline = started + FETCH_TIMEOUT;
+        let mut overdue_at = Some(deadline);
         loop {
             let problem = match self.try_fetch(ids).await {
                 Ok(chunks) => return Ok(chunks),
                 Err(problem) => problem,
             };
+            // Only the servers know whether another source exists.
+            if lock(&self.state).is_offline {
+                started = self.store.monotonic();
+                deadline = started + FETCH_TIMEOUT;
+                if overdue_at.take_if(|at| *at < started).is_some() {
+                    tracing::warn!(subject = ?self.subject, %problem, "a read of a lazily loaded image waits for the servers");
+                }
+            }
             let reindex_failure = lock(&self.state).reindex_failure.clone();
             let (_, reindex_problem) =
                 reindex_failure.filter(|(at, _)| *at >= started).unwrap_or_default();
@@ -184,7 +200,24 @@ impl Remote {
 
     pub(super) async fn refresh(&self) -> Result<Arc<ResolvedIndex>, Error> {
         let image = self.subject.to_proto();
-        let mut resolved = self.store.look_up_index(&image).await?;
+        let known =
+            lock(&self.state).index.clone().map(|index| index.resolved.access_token.clone());
+        let stored = || self.store.stored_lookup(&image).map(|stored| stored.access_token);
+        let access_token =
+            known.filter(|token| !token.is_empty()).or_else(stored).unwrap_or_default();
+        let lookup = v1::ImageIndexRequest { access_token, ..request(Action::Lookup, &image) };
+        let response = self.store.call_index(lookup).await;
+        lock(&self.state).is_offline = matches!(response, Err(Error::NoServer));
+        let response = response?;
+        self.store.store_lookup(&image, &response);
+        Ok(self.set_index(image, response))
+    }
+
+    fn set_index(
+        &self,
+        image: v1::IndexedImage,
+        mut resolved: v1::ResolvedImageIndex,
+    ) -> Arc<ResolvedIndex> {
         resolved.peers.shuffle(&mut rand::rng());
         let secret = resolved.key.take().unwrap_or_default().secret;
         let is_volume = matches!(self.subject, Subject::Volume { .. });
@@ -193,11 +226,17 @@ impl Remote {
         let index = Arc::new(ResolvedIndex { image, spec, resolved, key });
         let mut state = lock(&self.state);
         state.refreshed_at = self.store.monotonic();
-        Ok(state.index.insert(index).clone())
+        state.index.insert(index).clone()
     }
 
     pub(super) async fn index(&self) -> Result<Arc<ResolvedIndex>, Error> {
-        let Some(index) = lock(&self.state).index.clone() else { return self.refresh().await };
+        let Some(index) = lock(&self.state).index.clone() else {
+            return self.refresh().await.or_else(|error| {
+                let image = self.subject.to_proto();
+                let stored = self.store.stored_lookup(&image).ok_or(error)?;
+                Ok(self.set_index(image, stored))
+            });
+        };
         if self.is_due(|state| &mut state.refreshed_at, REFRESH_INTERVAL) {
             let remote = self.store.remote(&self.subject);
             self.store.spawn("image-index-lookup", async move {
@@ -272,7 +311,9 @@ impl Remote {
     async fn reindex(&self, failed: &ResolvedIndex) -> Result<(), Error> {
         let original = match self.store.local_original(&failed.image).await {
             Ok(original) => original,
-            Err(_) => self.store.remote_original(&failed.image, &failed.resolved).await?,
+            Err(_) => {
+                self.store.remote_original(&failed.image, &failed.resolved.pod_namespace).await?
+            }
         };
         if let Some(lease) =
             self.store.acquire_lease(&failed.image, failed.spec.layers.clone()).await?

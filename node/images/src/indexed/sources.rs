@@ -106,6 +106,7 @@ impl Cluster {
             image: Some(index.image.clone()),
             node_name: node.to_owned(),
             ranges: Some(ranges),
+            access_token: index.resolved.access_token.clone(),
         });
         let failed = |status: tonic::Status| failure(status.message());
         let opened = StorageBlobsClient::new(channel).read_ranges(request).await;

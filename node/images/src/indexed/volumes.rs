@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, fs, io};
 
 use boss_chunks::Index;
 use boss_node_host::volumes::snapshots::Scratch;
+use boss_proto::v1::image_index_request::Action;
 
-use super::{IndexedLayer, Remote, Subject, failure};
+use super::{IndexedLayer, Remote, Subject, failure, request};
 use crate::{
     Digest, Error, ImageGuard, Images, digest,
     index::{Access, Record, Source},
@@ -17,7 +18,8 @@ impl Images {
     pub async fn volume_snapshot(&self, namespace: &str, name: &str) -> Result<ImageGuard, Error> {
         let subject =
             |uid| Subject::Volume { namespace: namespace.to_owned(), name: name.to_owned(), uid };
-        let resolved = self.look_up_index(&subject(String::new()).to_proto()).await?;
+        let resolved =
+            self.call_index(request(Action::Lookup, &subject(String::new()).to_proto())).await?;
         let uid = resolved.spec.and_then(|spec| spec.image).unwrap_or_default().id;
         let digest = digest::compute(format!("volume snapshot {uid}").as_bytes());
         let _guard = self.transfer_lock(&digest).lock_owned().await;

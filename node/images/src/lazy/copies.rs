@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Images {
-    /// Unpacks the lazy layers of a snapshot, so that this node's copy depends on no other machine.
+    /// Unpacks the lazy layers of an image, so that this node's copy depends on no other machine.
     pub async fn unpack_replica(&self, snapshot: &ImageGuard) -> Result<(), Error> {
         self.unpack_lazy_layers(&snapshot.lazy_layers).await?;
         let record = self.index().get(&snapshot.digest).cloned();

@@ -96,7 +96,7 @@ async fn pull(
             guard = &mut pulling => {
                 let guard = guard?;
                 // A pull is requested so that later pods need no other machine.
-                         images.complete_image(&guard) .await?;
+                images.unpack_replica(&guard).await?;
                 return Ok(pull_response(Pulled::Image(guard.to_proto())));
             }
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {}

@@ -1,9 +1,10 @@
 //! Decides whether a node needs an image. Access depends on the image's name, and never on a hash.
 
+use std::collections::HashSet;
+
 use boss_proto::{
     ids::NodeName,
-    image::Reference,
-    image_indexes::{Origin, PUBLIC_SCOPE},
+    image_indexes::{Origin, PUBLIC_SCOPE, image_ids, is_same_repository},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -44,6 +45,21 @@ pub fn user(view: &View, node: &NodeName, image: &IndexedImage) -> Option<Key> {
     })
 }
 
+/// Returns the pods of the node whose pull secrets may fetch the image again, one for each set of
+/// secrets. A pod that has not started has proved no access, so its login serves no other pod.
+pub fn started_users(view: &View, node: &NodeName, image: &IndexedImage) -> Vec<String> {
+    let mut logins = HashSet::new();
+    let users = view.pods_on_node(node).filter_map(|record| {
+        let (pod, Key { namespace, name, .. }) = (record.pod()?, &record.key);
+        let spec = pod.spec.as_ref().filter(|_| image_ids(pod).next().is_some())?;
+        let secrets: Vec<_> = spec.image_pull_secrets.iter().map(|secret| &secret.name).collect();
+        let is_new = is_used_by(view, namespace, spec, image)
+            && logins.insert((namespace, &spec.service_account_name, secrets));
+        is_new.then(|| format!("{namespace}/{name}"))
+    });
+    users.collect()
+}
+
 /// Whether a pod names the image, or a snapshot on top of it.
 pub fn is_used_by(view: &View, namespace: &str, pod: &PodSpec, image: &IndexedImage) -> bool {
     let contents = || {
@@ -71,13 +87,6 @@ pub fn is_used_by(view: &View, namespace: &str, pod: &PodSpec, image: &IndexedIm
         }
         None => false,
     }
-}
-
-fn is_same_repository(one: &str, other: &str) -> bool {
-    let (Ok(one), Ok(other)) = (one.parse::<Reference>(), other.parse::<Reference>()) else {
-        return false;
-    };
-    (one.registry(), one.repository()) == (other.registry(), other.repository())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use boss_proto::{
     v1::{DiskUsageItem, NodeQuota, object::Body},
 };
 use boss_raft_state::{View, quota::QuotaResource};
+use boss_server_objects::image_indexes;
 
 use super::namespace_record;
 
@@ -74,6 +75,25 @@ pub fn in_bucket(view: &View) -> Vec<DiskUsageItem> {
         Some(DiskUsageItem { namespace: namespace.clone(), ..DataKind::Bucket.item(size) })
     });
     items.collect()
+}
+
+/// Returns the image content in the bucket, by the namespace that has used it first. Images share
+/// `objects`, so only those tell the exact size. Without them, it is what each index has added.
+pub fn images_in_bucket(view: &View, objects: Option<BTreeMap<String, u64>>) -> Vec<DiskUsageItem> {
+    let mut scopes: BTreeMap<&str, u64> = BTreeMap::new();
+    for (name, size) in objects.iter().flatten() {
+        *scopes.entry(image_indexes::scope_of(name)).or_default() += size;
+    }
+    let indexes =
+        view.list(Kind::ImageIndex, None).filter_map(|record| image_indexes::spec(record));
+    for spec in indexes.filter(|spec| spec.in_bucket && objects.is_none()) {
+        *scopes.entry(&spec.scope).or_default() += bytes(&spec.size);
+    }
+    let item = |(scope, size): (&str, u64)| DiskUsageItem {
+        namespace_uid: scope.to_owned(),
+        ..DataKind::Bucket.item(size)
+    };
+    scopes.into_iter().map(item).collect()
 }
 
 /// Returns the part of a namespace's quotas that other nodes do not use.

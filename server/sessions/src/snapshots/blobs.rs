@@ -134,8 +134,13 @@ impl Blobs for BlobsService {
     ) -> Result<Response<v1::ImageUseList>, Status> {
         let identity = Identity::from_request(&request).map_err(Error::from)?;
         let (node, view) = self.calling_node(&identity).await?;
-        let items = scan::scan(&view, || uses::images(&view, &node));
-        Ok(Response::new(v1::ImageUseList { items }))
+        let mut list = v1::ImageUseList::default();
+        if request.get_ref().indexes {
+            list.indexes = scan::scan(&view, || uses::image_indexes(&view, &node));
+        } else {
+            list.items = scan::scan(&view, || uses::images(&view, &node));
+        }
+        Ok(Response::new(list))
     }
 }
 

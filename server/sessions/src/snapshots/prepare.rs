@@ -1,4 +1,4 @@
-//! Serves `Images.Prepare`: chooses a node, and has it index an image unless that was done before.
+//! Has a node index an image, for `Images.Prepare`, or take over the index of a cordoned node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use boss_proto::{
     builds,
     ids::NodeName,
     image::Reference,
-    image_indexes::{Origin, UNSUITABLE_NODE, name},
+    image_indexes::{BEING_INDEXED, Origin, UNSUITABLE_NODE, name},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -40,7 +40,7 @@ impl Sessions {
             nodes = vec![node.name.clone()];
         }
         drop(view);
-        let call = v1::PrepareCall { image: Some(image), request: Some(request) };
+        let call = v1::PrepareCall { image: Some(image), request: Some(request), is_move: false };
         let mut problem = "no node is Ready: see `bossctl get nodes`".to_owned();
         // In a fixed order, since images share content only on the same node.
         for node in nodes {
@@ -67,20 +67,10 @@ impl Sessions {
         let namespace = call.request.as_ref().map_or("", |request| &request.namespace);
         let scope = access::scope(&self.deps.handle.view(), &image, namespace)
             .ok_or_else(|| Error::NotFound(format!("namespace {namespace} does not exist")))?;
-        let update = |action: Action, layers| {
-            let image = Some(image.clone());
-            let request = v1::ImageIndexRequest {
-                action: action.into(),
-                image,
-                layers,
-                ..Default::default()
-            };
-            self.update_image_index(v1::ImageIndexUpdate {
-                request: Some(request),
-                node_name: node.to_owned(),
-                scope: scope.clone(),
-                prepared: true,
-            })
+        let update = |action, layers| {
+            let update = update_for(node, &image, action, layers);
+            let scope = scope.clone();
+            self.update_image_index(v1::ImageIndexUpdate { scope, prepared: true, ..update })
         };
         loop {
             let spec = update(Action::Lookup, Vec::new()).await?;
@@ -94,15 +84,41 @@ impl Sessions {
             if spec.indexer.is_empty()
                 && update(Action::Acquire, spec.layers).await?.indexer == node
             {
-                break;
+                let call = v1::PrepareCall { image: Some(image.clone()), ..call.clone() };
+                let result = self.prepare_call(caller, node, call).await;
+                // The lease belongs to the node, so concurrent requests share it.
+                if !result.as_ref().is_ok_and(|response| response.reason == BEING_INDEXED) {
+                    let spec = update(Action::Release, Vec::new()).await;
+                    result?;
+                    let size = spec?.size;
+                    return Ok(v1::PreparedImage { name: name(&image), size, unchanged: false });
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let call = v1::PrepareCall { image: Some(image.clone()), ..call };
-        let result = self.prepare_call(caller, node, call).await;
-        let spec = update(Action::Release, Vec::new()).await;
-        result?;
-        Ok(v1::PreparedImage { name: name(&image), size: spec?.size, unchanged: false })
+    }
+
+    /// Has the node copy an index from its current node, and replace it as the source. Does nothing
+    /// if the index has changed, or is being replaced.
+    pub async fn move_image_index(
+        self: &Arc<Self>,
+        spec: &v1::ImageIndexSpec,
+        node: &str,
+    ) -> Result<(), Error> {
+        let image = spec.image.clone().unwrap_or_default();
+        let update = |action| {
+            let update = update_for(node, &image, action, spec.layers.clone());
+            self.update_image_index(v1::ImageIndexUpdate { scope: spec.scope.clone(), ..update })
+        };
+        if update(Action::Acquire).await?.indexer != node {
+            return Ok(());
+        }
+        let call = v1::PrepareCall { image: Some(image.clone()), request: None, is_move: true };
+        let result = self.prepare_call("", node, call).await;
+        if !result.as_ref().is_ok_and(|response| response.reason == BEING_INDEXED) {
+            update(Action::Release).await?;
+        }
+        result.map(drop)
     }
 
     async fn prepare_call(
@@ -125,12 +141,24 @@ impl Sessions {
             }
         })?;
         match &*response.reason {
-            "" => Ok(response),
+            "" | BEING_INDEXED => Ok(response),
             // An agent that does not know the call responds with NodeError.
             UNSUITABLE_NODE | "NodeError" => Err(Error::NodeRefused(response.message)),
             _ => Err(Error::Precondition(response.message)),
         }
     }
+}
+
+/// Returns an update on behalf of a node.
+fn update_for(
+    node: &str,
+    image: &v1::IndexedImage,
+    action: Action,
+    layers: Vec<v1::IndexedLayer>,
+) -> v1::ImageIndexUpdate {
+    let (action, image) = (action.into(), Some(image.clone()));
+    let request = Some(v1::ImageIndexRequest { action, image, layers, ..Default::default() });
+    v1::ImageIndexUpdate { request, node_name: node.to_owned(), ..Default::default() }
 }
 
 /// Returns what the name means to a pod of the namespace, and the nodes that can index it.

@@ -1,5 +1,6 @@
 //! The methods of the blob service for content that nodes load on demand.
 
+use boss_base::constant_time;
 use boss_chunks::{BLOB_BYTES_MAX, BlobId, PREFETCH_LABEL};
 use boss_proto::{
     ids::NodeName,
@@ -43,7 +44,12 @@ impl BlobsService {
             self.store_prefetch_list(&view, &image, request).await?;
             return Ok(v1::ResolvedImageIndex::default());
         }
-        let mut spec = self.authorized_index(&view, &node, &image, action)?;
+        if action == Action::ListUsers {
+            let users = access::started_users(&view, &node, &image);
+            return Ok(v1::ResolvedImageIndex { users, ..Default::default() });
+        }
+        let mut spec =
+            self.authorized_index(&view, &node, &image, action, &request.access_token)?;
         let user = access::user(&view, &node, &image);
         let pod = user.as_ref().filter(|key| key.kind == Kind::Pod);
         let resolved = v1::ResolvedImageIndex {
@@ -74,8 +80,11 @@ impl BlobsService {
         let namespace = if is_volume { &image.namespace } else { SYSTEM_NAMESPACE };
         let data_key = self.sessions.storage().data_key(&view, namespace);
         let data_key = data_key.map_err(Error::Precondition)?;
-        let key =
-            if is_volume { storage_key(&data_key) } else { scope_key(&data_key, &spec.scope) };
+        let (key, access_token) = if is_volume {
+            (storage_key(&data_key), Bytes::new())
+        } else {
+            (scope_key(&data_key, &spec.scope), access_token(&data_key, &node, &image))
+        };
         let (server_id, server_address) = self.own_endpoint();
         Ok(v1::ResolvedImageIndex {
             is_indexer: spec.indexer == node.as_str(),
@@ -84,6 +93,7 @@ impl BlobsService {
             peers,
             server_id,
             server_address,
+            access_token,
             ..resolved
         })
     }
@@ -96,7 +106,8 @@ impl BlobsService {
         let (node, view) = self.calling_node(identity).await?;
         let (image, ranges) =
             (request.image.unwrap_or_default(), request.ranges.unwrap_or_default());
-        let spec = self.authorized_index(&view, &node, &image, Action::Lookup)?;
+        let spec =
+            self.authorized_index(&view, &node, &image, Action::Lookup, &request.access_token)?;
         drop(view);
         let length = |range: &v1::BlobRange| match range.length {
             0 => BLOB_BYTES_MAX,
@@ -146,9 +157,14 @@ impl BlobsService {
         node: &NodeName,
         image: &v1::IndexedImage,
         action: Action,
+        token: &[u8],
     ) -> Result<v1::ImageIndexSpec, Error> {
         let spec = image_indexes::current(view, image, self.sessions.deps.clock.unix_millis());
-        let is_allowed = (action == Action::Lookup && access::is_public(image))
+        let has_token = || {
+            let data_key = self.sessions.storage().data_key(view, SYSTEM_NAMESPACE);
+            data_key.is_ok_and(|key| constant_time::equal(token, &access_token(&key, node, image)))
+        };
+        let is_allowed = (action == Action::Lookup && (access::is_public(image) || has_token()))
             || is_assigned(&spec, node)
             || access::user(view, node, image).is_some();
         if !is_allowed {
@@ -250,7 +266,15 @@ fn validate(request: &v1::ImageIndexRequest) -> Result<(), Error> {
 }
 
 fn scope_key(data_key: &[u8], scope: &str) -> v1::StorageKey {
-    let label = format!("boss image indexes {scope}");
+    v1::StorageKey { secret: derive(data_key, &format!("boss image indexes {scope}")) }
+}
+
+/// The token does not expire: the node could have copied the whole image when it got the token.
+fn access_token(data_key: &[u8], node: &NodeName, image: &v1::IndexedImage) -> Bytes {
+    derive(data_key, &format!("boss image access {} {node}", image_indexes::key(image).name))
+}
+
+fn derive(data_key: &[u8], label: &str) -> Bytes {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, data_key), label.as_bytes());
-    v1::StorageKey { secret: tag.as_ref().to_vec().into() }
+    tag.as_ref().to_vec().into()
 }

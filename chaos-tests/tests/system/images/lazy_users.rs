@@ -1,0 +1,188 @@
+//! Tests that a pod keeps its lazily loaded image through what happens to nodes, servers and other pods.
+#![allow(clippy::unwrap_used, reason = "the helpers are test code")]
+
+use std::{fs, path::PathBuf};
+
+use boss_chaos_tests::{
+    cluster::{Cluster, Spec},
+    data_images::{self, DataImage},
+    registry::RegistryAuth,
+    requirements, wait,
+};
+use serde_json::Value;
+
+use super::fixture::Fixture;
+
+/// Prepares a private image on `node-1`, and mounts it in the pod `reader` on `node-2`.
+async fn start_reader() -> Option<(Fixture, DataImage)> {
+    requirements::is_root().then_some(())?;
+    let test = Fixture::start(2, RegistryAuth::Password, "").await;
+    let data = push_with_login(&test).await;
+    test.succeed(&format!("image prepare {} --node node-1", data.name)).await;
+    test.mount("reader", "node-2", &data.name).await;
+    test.assert_reads("reader", &data, 0).await;
+    Some((test, data))
+}
+
+async fn push_with_login(test: &Fixture) -> DataImage {
+    let secret = data_images::log_in(&test.registry, test.bossctl.home()).unwrap();
+    test.apply(&secret.to_string()).await;
+    DataImage::push(&test.registry, "data:1").await.unwrap()
+}
+
+/// Sums a field of the lines of `df` that have this kind.
+async fn stored_bytes(test: &Fixture, kind: &str, field: &str) -> u64 {
+    let report: Value = serde_json::from_str(&test.succeed("df -A -o json").await).unwrap();
+    let items = report["items"].as_array().unwrap().iter();
+    items.filter(|item| item["kind"] == kind).filter_map(|item| item[field].as_u64()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_index_that_a_pod_reads_is_not_reclaimed_and_moves_in_a_drain() {
+    let Some((mut test, data)) = start_reader().await else { return };
+    data_images::remove_layers(&test.registry).await;
+    assert_eq!(stored_bytes(&test, "ImageIndexes", "reclaimableBytes").await, 0);
+    let report = test.succeed("drain node-1 --deadline 1m").await;
+    let indexes = test.succeed("get imageindexes").await;
+    assert!(indexes.contains("node-2"), "{report}{indexes}");
+    test.cluster.kill_node(0);
+    test.succeed("delete node node-1").await;
+    test.assert_reads("reader", &data, 4).await;
+
+    test.succeed("delete pod reader").await;
+    let is_reclaimable = async || {
+        wait::holds(stored_bytes(&test, "ImageIndexes", "reclaimableBytes").await > 0, "in use")
+    };
+    test.cluster.wait("the index is a cache again", is_reclaimable).await;
+}
+
+mod long {
+    use std::time::Duration;
+
+    use boss_chaos_tests::bucket::Bucket;
+
+    use super::*;
+
+    /// Reads a file of the image on `node-2`, as a pod would, but without an exec through a server.
+    #[expect(clippy::disallowed_methods, reason = "the test acts while the read waits")]
+    fn start_read(test: &Fixture, file: usize) -> tokio::task::JoinHandle<String> {
+        let mounts = test.cluster.node_state_dir(1).join("images/lazy/image-mounts");
+        let layers = fs::read_dir(mounts).unwrap().flatten();
+        let mut paths = layers.map(|layer| layer.path().join(format!("fs/{file}/file")));
+        let path: PathBuf = paths.find(|path| path.exists()).unwrap();
+        tokio::task::spawn_blocking(move || fs::read_to_string(path).unwrap())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn without_servers_a_restarted_agent_reads_from_its_peer_or_else_waits() {
+        let Some((mut test, data)) = start_reader().await else { return };
+        data_images::remove_layers(&test.registry).await;
+        test.cluster.kill_server(1);
+        test.cluster.kill_node(1);
+        test.cluster.start_node(1);
+        assert!(start_read(&test, 3).await.unwrap() == data.files[3]);
+
+        test.cluster.kill_node(0);
+        let read = start_read(&test, 6);
+        let is_waiting = async || {
+            let log = test.cluster.log_of("node-2");
+            wait::holds(log.contains("waits for the servers") || read.is_finished(), "not yet")
+        };
+        wait::or_fail(
+            wait::until("the read is overdue", Duration::from_secs(120), is_waiting).await,
+        );
+        test.cluster.start_server(1);
+        test.cluster.start_node(0);
+        assert!(read.await.unwrap() == data.files[6]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_pull_without_a_pod_turns_a_lazily_loaded_private_image_into_a_copy() {
+        let Some((mut test, data)) = start_reader().await else { return };
+        data_images::remove_layers(&test.registry).await;
+        test.succeed("delete pod reader").await;
+        test.cluster.upgrade_node(1).await;
+        test.wait_for_image("node-2", &data.name, true).await;
+        test.succeed(&format!("image pull {} --node node-2", data.name)).await;
+
+        test.succeed("delete imageindexes --all").await;
+        let cache = test.cluster.node_state_dir(1).join("images/lazy/objects");
+        fs::read_dir(cache)
+            .unwrap()
+            .for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
+        test.mount("later", "node-2", &data.name).await;
+        test.assert_reads("later", &data, 5).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_pull_uses_the_registry_if_the_index_of_a_lazily_loaded_image_is_gone() {
+        let Some((test, data)) = start_reader().await else { return };
+        test.succeed("delete pod reader").await;
+        test.succeed("delete imageindexes --all").await;
+        let packs = test.cluster.node_state_dir(0).join("images/packs/blobs");
+        let is_empty = async || wait::holds(fs::read_dir(&packs).unwrap().count() == 0, "not yet");
+        test.cluster.wait("the blobs are removed", is_empty).await;
+        test.succeed(&format!("image pull {} --node node-2", data.name)).await;
+        data_images::remove_layers(&test.registry).await;
+        test.mount("later", "node-2", &data.name).await;
+        test.assert_reads("later", &data, 5).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_waiting_pod_of_another_tenant_does_not_affect_the_fallback_to_the_registry() {
+        let Some((mut test, data)) = start_reader().await else { return };
+        test.succeed("create namespace another").await;
+        let mut pod =
+            data_images::reader("waits", "node-2", &data.name, "localhost/shell", &["sh"]);
+        pod["metadata"]["namespace"] = "another".into();
+        test.apply(&pod.to_string()).await;
+        test.wait_for_output("get pod waits -n another -o yaml", "refuses access").await;
+        test.cluster.kill_node(0);
+        test.assert_reads("reader", &data, 3).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn once_lazy_loading_is_off_a_new_pod_gets_whole_layers_and_an_old_one_keeps_reading() {
+        let Some((mut test, data)) = start_reader().await else { return };
+        let config = test.cluster.node_state_dir(1).with_file_name("node.toml");
+        let text = fs::read_to_string(&config).unwrap();
+        fs::write(config, format!("{text}\n[images]\nlazy = false\n")).unwrap();
+        test.cluster.upgrade_node(1).await;
+        test.mount("later", "node-2", &data.name).await;
+        test.assert_reads("later", &data, 1).await;
+        let layers = fs::read_dir(test.cluster.node_state_dir(1).join("images/layers")).unwrap();
+        assert!(layers.flatten().any(|layer| layer.path().join("fs/7/file").exists()));
+        test.cluster.upgrade_node(1).await;
+        test.wait_for_image("node-2", &data.name, true).await;
+        test.assert_reads("reader", &data, 5).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_bucket_keeps_an_image_for_its_pod_and_df_counts_it() {
+        let Some(bucket) = Bucket::start().await.filter(|_| requirements::is_root()) else {
+            return;
+        };
+        let cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
+        bucket.configure(&cluster, "");
+        let config = "[images]\nindex_min_mib = 15\n";
+        let mut test = Fixture::bring_up(cluster, RegistryAuth::Password, config).await;
+        let data = push_with_login(&test).await;
+        test.mount("first", "node-1", &data.name).await;
+        test.wait_for_output("get imageindexes -o yaml", "inBucket: true").await;
+        data_images::remove_layers(&test.registry).await;
+        test.mount("reader", "node-2", &data.name).await;
+        test.assert_reads("reader", &data, 0).await;
+        test.cluster.kill_node(0);
+        test.succeed("delete node node-1").await;
+        // The pass that uploads another image has judged the first one.
+        test.succeed("image prepare localhost/shell").await;
+        let is_uploaded = async || {
+            let indexes = test.succeed("get imageindexes -o yaml").await;
+            wait::holds(indexes.matches("inBucket: true").count() == 2, indexes)
+        };
+        test.cluster.wait("both images are in the bucket", is_uploaded).await;
+        test.assert_reads("reader", &data, 4).await;
+        let (counted, stored) = (stored_bytes(&test, "Bucket", "bytes").await, bucket.bytes());
+        assert!((stored * 95 / 100..=stored).contains(&counted), "{counted} of {stored}");
+    }
+}
