@@ -13,7 +13,7 @@ use boss_base::clock::Clock;
 use boss_bucket::{Error as BucketError, Repository};
 use boss_chunks::{BlobId, Index};
 use boss_proto::{
-    image_indexes::{ImagesInUse, Origin, lacks_copy},
+    image_indexes::{Origin, lacks_copy},
     key::Key,
     kind::Kind,
     v1::{self, ImageIndexSpec, image_content_call::Body},
@@ -26,6 +26,7 @@ use boss_server_objects::{
     image_indexes::{access, is_leased, object_name, spec},
     nodes::{find_node, is_ready},
     scan::scan,
+    uses::indexes_read_by,
 };
 use boss_server_sessions::Sessions;
 use bytes::Bytes;
@@ -223,20 +224,19 @@ impl Plan {
     fn new(view: &View, now_ms: u64) -> Self {
         // This reads every pod, and most passes do not need it.
         let used = LazyCell::new(|| {
-            let pods = view.list(Kind::Pod, None).filter_map(|record| record.pod());
-            pods.collect::<ImagesInUse<'_>>()
+            indexes_read_by(view.list(Kind::Pod, None), view.list(Kind::ImageIndex, None).collect())
         });
-        let is_in_use = |spec: &ImageIndexSpec| used.contains(spec);
         // A node that is down cannot send its copy.
         let stays = |name: &str| {
             find_node(view, name).is_none_or(|node| !is_ready(node) || !is_cordoned(node))
         };
         let mut plan = Self::default();
         for record in view.list(Kind::ImageIndex, None) {
+            let is_in_use = || used.contains(&record.key.name);
             let list = match spec(record) {
                 Some(spec) if is_leased(spec, now_ms) => &mut plan.kept,
                 Some(spec) if is_usable(view, spec, &is_in_use) => {
-                    if lacks_copy(spec, stays) && is_in_use(spec) {
+                    if lacks_copy(spec, stays) && is_in_use() {
                         plan.to_move.push(record.clone());
                     }
                     &mut plan.kept
@@ -250,13 +250,9 @@ impl Plan {
 }
 
 /// Whether the index has a source, and a pod could still use its image.
-fn is_usable(
-    view: &View,
-    spec: &ImageIndexSpec,
-    is_in_use: &dyn Fn(&ImageIndexSpec) -> bool,
-) -> bool {
+fn is_usable(view: &View, spec: &ImageIndexSpec, is_in_use: &dyn Fn() -> bool) -> bool {
     let has_node = spec.nodes.iter().any(|node| find_node(view, node).is_some());
-    let has_source = has_node || (spec.in_bucket && (spec.prepared || is_in_use(spec)));
+    let has_source = has_node || (spec.in_bucket && (spec.prepared || is_in_use()));
     let Some(image) = spec.image.as_ref().filter(|_| has_source) else { return false };
     if Origin::of(image) != Some(Origin::PodSnapshot) {
         return true;

@@ -2,7 +2,10 @@
 //! could run again needs it, with or without a node. Expiry, retention, deletion, and the nodes'
 //! collectors all ask this module. Pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use boss_proto::{
     claims::{awaits_data_source, pending_restore},
@@ -176,7 +179,7 @@ fn has_run(pod: &Pod) -> bool {
 /// a node, and those under files that have not run since they left their node.
 pub fn images(view: &View, node: &NodeName) -> Vec<v1::ImageUse> {
     let mut uses: BTreeMap<(String, bool), v1::ImageUse> = BTreeMap::new();
-    let may_wait = |record: &&std::sync::Arc<Record>| {
+    let may_wait = |record: &&Arc<Record>| {
         record.is_pod_matching(|pod| {
             !pod.is_terminating
                 && !pod.phase.is_terminal()
@@ -217,16 +220,33 @@ pub fn images(view: &View, node: &NodeName) -> Vec<v1::ImageUse> {
 
 /// Lists the ImageIndexes that only this node stores, and that pods elsewhere may read.
 pub fn image_indexes(view: &View, node: &NodeName) -> Vec<String> {
-    let is_elsewhere = |pod: &&Pod| pod.spec.iter().all(|spec| spec.node_name != node.as_str());
-    let pods = view.list(Kind::Pod, None).filter_map(|record| record.pod());
-    let used: ImagesInUse<'_> = pods.filter(is_elsewhere).collect();
-    let is_needed = |spec| {
-        image_indexes::lacks_copy(spec, |other| other != node.as_str()) && used.contains(spec)
-    };
-    view.list(Kind::ImageIndex, None)
-        .filter(|record| crate::image_indexes::spec(record).is_some_and(is_needed))
-        .map(|record| record.key.name.clone())
-        .collect()
+    let pods = (view.list(Kind::Pod, None))
+        .filter(|record| record.is_pod_matching(|pod| pod.node.as_ref() != Some(node)));
+    let indexes = view.list(Kind::ImageIndex, None).filter(|record| {
+        crate::image_indexes::spec(record)
+            .is_some_and(|spec| image_indexes::lacks_copy(spec, |other| other != node.as_str()))
+    });
+    indexes_read_by(pods, indexes.collect()).into_iter().collect()
+}
+
+/// Returns the names of those ImageIndexes that one of the pods may read. No pod stays decoded.
+pub fn indexes_read_by<'v>(
+    mut pods: impl Iterator<Item = &'v Arc<Record>>,
+    mut indexes: Vec<&Arc<Record>>,
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    while !indexes.is_empty()
+        && let Some(pod) = pods.next()
+    {
+        pod.visit(|object| {
+            let used: ImagesInUse<'_> = Pod::from_object(object).into_iter().collect();
+            let read = indexes.extract_if(.., |index| {
+                crate::image_indexes::spec(index).is_some_and(|spec| used.contains(spec))
+            });
+            names.extend(read.map(|index| index.key.name.clone()));
+        });
+    }
+    names
 }
 
 /// Returns the images, by digest, that the files of a pod are on top of.

@@ -4,12 +4,11 @@
 use boss_proto::{
     claims::{PROTECTION_FINALIZER, RETAIN},
     hibernation,
-    intent::PodPhase,
     key::Key,
     kind::Kind,
     object::Resource,
     references,
-    v1::PersistentVolumeClaim,
+    v1::{PersistentVolumeClaim, Pod},
 };
 use boss_raft_state::{Event, EventKind, View, feasible::claims::only_copy};
 use boss_server_objects::moves::FOR_POD;
@@ -86,11 +85,13 @@ impl Workload for VolumeClaims {
 
 /// Whether a pod that has left its node with its files uses the claim.
 fn has_stored_user(view: &View, claim: &Key) -> bool {
-    let mut pods = view.list(Kind::Pod, Some(&claim.namespace)).filter_map(|record| record.pod());
-    pods.any(|pod| {
-        hibernation::restored_from(pod).is_some()
-            && !PodPhase::of(pod).is_terminal()
-            && pod.spec.iter().any(|spec| references::claims(spec).contains(&*claim.name))
+    let is_user = |pod: &Pod| {
+        hibernation::restored_from(pod)?;
+        Some(references::claims(pod.spec.as_ref()?).contains(&*claim.name))
+    };
+    view.list(Kind::Pod, Some(&claim.namespace)).any(|record| {
+        record.is_pod_matching(|pod| pod.uses_hibernation && !pod.phase.is_terminal())
+            && record.inspect_pod(is_user) == Some(true)
     })
 }
 

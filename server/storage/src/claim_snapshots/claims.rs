@@ -10,7 +10,6 @@ use boss_proto::{
     },
     hibernation::MovePhase,
     ids::NodeName,
-    intent::PodPhase,
     key::Key,
     kind::Kind,
     lifetime::unix_ms,
@@ -372,11 +371,15 @@ impl<'a> Planner<'a> {
     /// another of their claims has gone, and then the one with the fewest pods.
     fn choose_node(&self, source: &str) -> Option<String> {
         let Key { namespace, name, .. } = &self.record.key;
-        let pods = self.view.list(Kind::Pod, Some(namespace)).filter_map(|record| {
-            record.pod().filter(|pod| !PodPhase::of(pod).is_terminal())?.spec.as_ref()
+        let users = self.view.list(Kind::Pod, Some(namespace)).filter(|record| {
+            record.is_pod_matching(|pod| {
+                !pod.phase.is_terminal() && pod.resource_only_requests.is_none()
+            }) && record.visit(|object| {
+                references::spec_of(object)
+                    .is_some_and(|spec| references::claims(spec).contains(name.as_str()))
+            })
         });
-        let pods: Vec<_> =
-            pods.filter(|spec| references::claims(spec).contains(name.as_str())).collect();
+        let pods: Vec<_> = users.filter_map(|record| record.pod()?.spec.as_ref()).collect();
         let siblings = pods.iter().flat_map(|spec| references::claims(spec));
         let sibling_nodes: Vec<&str> = siblings
             .filter_map(|name| {

@@ -132,8 +132,9 @@ pub(crate) fn policy_of<'a>(
     source: &Record,
 ) -> Option<(&'a str, &'a SnapshotPolicy)> {
     let class = if source.kind() == Kind::Pod {
-        let name = source.metadata().annotations.get(SNAPSHOT_CLASS)?;
-        StorageClass::from_object(&view.get(&Key::cluster(Kind::StorageClass, &**name))?.object)?
+        let name = source
+            .inspect_pod(|pod| pod.metadata.as_ref()?.annotations.get(SNAPSHOT_CLASS).cloned())?;
+        StorageClass::from_object(&view.get(&Key::cluster(Kind::StorageClass, &*name))?.object)?
     } else {
         view.class_of(source.claim()?)?
     };
