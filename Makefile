@@ -79,7 +79,8 @@ deps:
 
 # The binaries that clusters run. Only `build` makes them with optimization: other packages on the command line would
 # give their dependencies other features, such as tokio's paused clock.
-PROGRAMS := --package boss-server --package boss-node --package boss-guest --package bossctl --bins
+PACKAGES := --package boss-server --package boss-node --package boss-guest --package bossctl
+PROGRAMS := $(PACKAGES) --bins
 
 # Build the binaries with optimization. These are the ones that are packaged, measured and tested for a release.
 build:
@@ -117,9 +118,10 @@ dist: export MACOS_BOSSCTL = $(if $(MACOS),$(CARGO_TARGET_DIR)/cross/aarch64-app
 # An alias of `make build wasm`.
 production: build wasm
 
-# Build the binaries and the benchmark and chaos tools. Naming each tool keeps Cargo from replacing the binaries.
+# Build the binaries and the benchmark and chaos tools. With the packages of the binaries, Cargo reuses their libraries.
 tools: build
-	$(CARGO) build --locked --release --workspace $(addprefix --bin boss-,bench chaos disk janitor relay)
+	$(CARGO) build --locked --release $(PACKAGES) --package boss-bench --package boss-chaos-tests \
+	    $(addprefix --bin boss-,bench chaos disk janitor relay)
 
 # Start 3 servers and a node here, run the example pod, stay up until Ctrl-C.
 run: quick

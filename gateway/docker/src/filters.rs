@@ -2,9 +2,11 @@
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
+use boss_schema::pattern;
 use regex::Regex;
 use serde::Deserialize;
 
@@ -27,7 +29,7 @@ enum Values {
 pub(crate) struct Filters {
     values: BTreeMap<String, Vec<String>>,
     /// The values of `name` that are valid regular expressions.
-    names: Vec<Regex>,
+    names: Vec<Arc<Regex>>,
 }
 
 impl Filters {
@@ -48,7 +50,8 @@ impl Filters {
             };
             filters.values.insert(name, values);
         }
-        filters.names = filters.values("name").iter().flat_map(|name| Regex::new(name)).collect();
+        filters.names =
+            filters.values("name").iter().flat_map(|name| pattern::compile(name)).collect();
         Ok(filters)
     }
 

@@ -8,7 +8,7 @@ pub mod expression;
 mod format;
 mod node;
 mod normalize;
-mod pattern;
+pub mod pattern;
 mod rule;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Regular expressions in Go's syntax, which schemas and rules are written in.
+//! Regular expressions in Go's syntax, which schemas, rules and Docker's filters are written in.
 
 use std::{
     collections::HashMap,
@@ -27,7 +27,7 @@ fn cached(source: &str) -> Option<Arc<Regex>> {
 }
 
 /// Compiles a pattern, or takes it from the cache.
-pub(crate) fn compile(source: &str) -> Result<Arc<Regex>, regex::Error> {
+pub fn compile(source: &str) -> Result<Arc<Regex>, regex::Error> {
     if let Some(regex) = cached(source) {
         return Ok(regex);
     }
