@@ -11,6 +11,7 @@ BOSS_CHAOS = '"$CARGO_TARGET_DIR/debug/boss-chaos"'
 DIST = '"$RESULTS/dist"'
 # The programs of the archive in DIST.
 PROGRAMS = '"$RESULTS/programs/bin"'
+RELEASED_PROGRAMS = '"$(./.ci/release release)"'
 COMPARE_OPTIONS = "PYTHONPATH=packaging python3 -B -m release_check.options"
 ON_EMULATED_HOST = "chaos-tests/emulated-host/run"
 
@@ -28,8 +29,7 @@ BUILD_TESTS = Preparation(
     "cargo build --locked --workspace --bins; cargo test --locked --workspace --no-run",
 )
 BUILD_TOOLS = Preparation("build-tools", "make tools")
-LAST_RELEASE = Preparation("build-last-release", "./.ci/release")
-LAST_RELEASE_OPTIMIZED = Preparation("build-last-release-optimized", "./.ci/release release")
+LAST_RELEASE = Preparation("build-last-release", "./.ci/release release")
 KUBERNETES = Preparation("install-kubernetes", "./.ci/install kubernetes")
 LONG_TEST_TOOLS = Preparation(
     "install-long-test-tools",
@@ -93,8 +93,8 @@ STAGES = [
     *partitions("default", 2, f"PROPTEST_RNG_SEED=1 {nextest(DEFAULT)}", TESTS),
     Stage("default-doc", "cargo test --locked --workspace --doc", (DEPS, BUILD_TESTS)),
     Stage("packages", f"packaging/test/packages {DIST}", (DEPS, PACKAGES)),
-    system_stage("upgrade", f"BOSS_RELEASE=$(./.ci/release) {nextest(UPGRADE)}", (*TESTS, LAST_RELEASE)),
-    Stage("api-flags", f'release=$(./.ci/release); {COMPARE_OPTIONS} flags "$release" {PROGRAMS}', (*PACKAGED, LAST_RELEASE)),
+    system_stage("upgrade", f"BOSS_RELEASE={RELEASED_PROGRAMS} {nextest(UPGRADE)}", (*TESTS, LAST_RELEASE)),
+    Stage("api-flags", f"{COMPARE_OPTIONS} flags {RELEASED_PROGRAMS} {PROGRAMS}", (*PACKAGED, LAST_RELEASE)),
     *partitions("long-node", 3, nextest(LONG_NODE), TESTS),
     *partitions("long-system", 4, nextest(LONG_SYSTEM), (*TESTS, KUBERNETES, LONG_TEST_TOOLS)),
     system_stage("kubernetes", nextest(DIFFERENTIAL), (*TESTS, KUBERNETES)),
@@ -103,7 +103,7 @@ STAGES = [
     Stage(
         "episodes",
         f"PATH={TOOLS}/criu:$PATH unshare --net {TOOLS}/clients/bin/python -B chaos-tests/episodes/soak.py "
-        f'{PROGRAMS} {TOOLS}/python.tar --release "$(./.ci/release)" --episodes 5000',
+        f"{PROGRAMS} {TOOLS}/python.tar --release {RELEASED_PROGRAMS} --episodes 5000",
         (*PACKAGED, LAST_RELEASE),
     ),
     *(
@@ -126,7 +126,7 @@ STAGES = [
     Stage("api-rust", f"{HERE}/compare-api rust", (SEMVER_CHECKS,)),
     system_stage(
         "bench-compare",
-        '"$CARGO_TARGET_DIR/release/boss-bench" compare --release "$(./.ci/release release)" --rounds 5',
-        (*PACKAGED, BUILD_TOOLS, LAST_RELEASE_OPTIMIZED),
+        f'"$CARGO_TARGET_DIR/release/boss-bench" compare --release {RELEASED_PROGRAMS} --rounds 5',
+        (*PACKAGED, BUILD_TOOLS, LAST_RELEASE),
     ),
 ]
