@@ -94,3 +94,17 @@ impl Filters {
         Ok(Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_filter_is_a_regular_expression_in_the_syntax_of_go() {
+        for pattern in [r"^web-\d$", r"\w\w\w-\S", r"\bweb\b", r"\Qweb-\E1"] {
+            let query = format!("filters={}", serde_json::json!({"name": [pattern]}));
+            let filters = Filters::parse(&Params::parse(&query), &["name"]).unwrap();
+            assert!(filters.matches_name("web-1") && !filters.matches_name("db-1"), "{pattern}");
+        }
+    }
+}

@@ -274,6 +274,7 @@ pub fn pinned_images(pod: &Pod) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use boss_proto::manifest;
+    use boss_server_fixtures::{registry_at_version, reloaded};
 
     use super::*;
 
@@ -310,6 +311,30 @@ mod tests {
             let stored = snapshot(kind, "s", 2019);
             assert!(uses.iter().any(|used| used.is_of(&stored) && used.is_only_copy), "{kind}");
         }
+    }
+
+    #[test]
+    fn the_indexes_that_pods_read_are_found_and_no_pod_stays_decoded() {
+        let index = |name: &str, node: &str| {
+            record(&format!(
+                "kind: ImageIndex\nmetadata: {{name: {name}}}\n\
+                 spec: {{image: {{origin: Registry, name: {name}}}, nodes: [{node}]}}"
+            ))
+        };
+        let records = [
+            record("kind: Namespace\nmetadata: {name: a}"),
+            record(
+                "kind: Pod\nmetadata: {name: p, namespace: a}\n\
+                 spec: {volumes: [{image: {reference: a}}, {image: {reference: c}}]}",
+            ),
+            index("a", "n1"),
+            index("b", "n1"),
+            index("c", "n2"),
+        ];
+        let objects = records.iter().map(|record| record.visit(Clone::clone)).collect();
+        let view = reloaded(&registry_at_version(20, objects));
+        assert_eq!(image_indexes(&view, &NodeName::new("n1")), ["a"]);
+        assert!(view.list(Kind::Pod, None).all(|pod| pod.is_encoded_only()));
     }
 
     #[test]
