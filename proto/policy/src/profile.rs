@@ -32,6 +32,11 @@ pub const VERSION_LABEL: &str = "boss.dev/enforce-version";
 /// The only value of [`VERSION_LABEL`].
 pub const VERSION: &str = "v2";
 
+/// If `true`, a namespace without a profile treats the pod's `hostPath` volumes like any other
+/// [`node_access()`]. It is not the default, because a gateway with an administrator's credentials
+/// would then mount whatever its clients name.
+pub const ALLOW_HOST_PATH_ANNOTATION: &str = "boss.dev/allow-host-path";
+
 /// The version of the rules that is enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {

@@ -167,9 +167,7 @@ impl AdmissionContext<'_> {
     /// author can fix everything at once.
     pub(super) fn add_denials(&self, key: &Key, object: &Object, report: &mut Report) {
         let Some(spec) = references::spec_of(object).filter(|_| !report.is_empty()) else { return };
-        let mut spec = spec.clone();
-        defaults::fill_pod(&mut spec);
-        let pod = Pod { spec: Some(spec), ..Pod::default() };
+        let pod = pod_with_defaults(object, spec);
         let reviews = [
             self.review_profiles(&key.namespace, &pod),
             self.review_node_access(&key.namespace, &pod),
@@ -187,7 +185,7 @@ impl AdmissionContext<'_> {
     /// author's permissions, so it is enforced now.
     fn review_template(&self, request: &PolicyRequest<'_>) -> Review {
         let Some(object) = request.object else { return Review::default() };
-        let Some(mut pod) = references::spec_of(object).cloned() else { return Review::default() };
+        let Some(spec) = references::spec_of(object) else { return Review::default() };
         // The template's labels and annotations reach its containers through the downward API.
         let is_changed = request.old.is_none_or(|old| old.template() != object.template());
         // Also review a scale-up, because an old ReplicaSet can start pods from a template that the
@@ -197,8 +195,7 @@ impl AdmissionContext<'_> {
         if !is_changed && !is_scaled_up {
             return Review::default();
         }
-        defaults::fill_pod(&mut pod);
-        let pod = Pod { spec: Some(pod), ..Pod::default() };
+        let pod = pod_with_defaults(object, spec);
         let mut review = self.review_profiles(&request.key.namespace, &pod);
         for finding in
             review.findings.iter_mut().filter(|finding| finding.result == Outcome::Denied)
@@ -329,4 +326,13 @@ fn is_spec_unchanged(old: Option<&Object>, pod: &Pod) -> bool {
         queue: if queues_start { new.queue.clone() } else { old.queue.clone() },
         ..new.clone()
     }
+}
+
+/// Returns the pod that an object with this pod spec is, or that its template creates.
+fn pod_with_defaults(object: &Object, spec: &PodSpec) -> Pod {
+    let metadata =
+        object.template().map_or(object.metadata(), |template| template.metadata.as_ref());
+    let mut spec = spec.clone();
+    defaults::fill_pod(&mut spec);
+    Pod { metadata: metadata.cloned(), spec: Some(spec), ..Pod::default() }
 }

@@ -11,7 +11,7 @@ use boss_proto::{
     },
 };
 
-use super::{ENFORCE_LABEL, Profile, Report};
+use super::{ALLOW_HOST_PATH_ANNOTATION, ENFORCE_LABEL, Profile, Report, Version};
 use crate::{Finding, Outcome};
 
 /// The capabilities that the baseline profile allows containers to add.
@@ -32,10 +32,18 @@ const CAPABILITIES: [&str; 13] = [
 ];
 
 /// Rejects host paths in a namespace without a profile. A pod that mounts a host directory has
-/// access to the node's files, so the namespace must opt in explicitly.
+/// access to the node's files, so the namespace or the pod must opt in explicitly.
 pub(super) fn check_host_files_opt_in(namespace: &Namespace, pod: &Pod) -> Option<Finding> {
     let spec = pod.spec.as_ref()?;
-    let violation = match spec.volumes.iter().position(|volume| volume.host_path.is_some()) {
+    let annotation = pod
+        .metadata
+        .as_ref()
+        .and_then(|metadata| metadata.annotations.get(ALLOW_HOST_PATH_ANNOTATION));
+    // Only the current rules check who may have node access.
+    let has_opted_in = annotation.is_some_and(|value| value == "true")
+        && Version::from_namespace(namespace) == Version::Current;
+    let host_path = spec.volumes.iter().position(|volume| volume.host_path.is_some());
+    let violation = match host_path.filter(|_| !has_opted_in) {
         Some(index) => format!("spec.volumes[{index}].hostPath: is a directory of the host"),
         None => format!("spec.artifact.{}: names a file of the host", host_artifact(spec)?),
     };

@@ -90,6 +90,26 @@ fn node_access_needs_the_privileged_label_or_the_permission_to_set_it() {
 }
 
 #[test]
+fn an_annotation_makes_a_host_path_ordinary_node_access() {
+    let spec = format!("{PLAIN}, volumes: [{{name: a, hostPath: {{path: /srv}}}}]");
+    let annotation = "annotations: {boss.dev/allow-host-path: 'true'}";
+    let annotated = format!("kind: Pod\nmetadata: {{name: web, {annotation}}}\nspec: {{{spec}}}");
+    let template =
+        workload("Deployment", &spec).replace("labels:", &format!("{annotation}, labels:"));
+    let attempt = |labels: &str, caller: &Identity, yaml: &str| {
+        admit(&cluster(labels), caller, create_request(yaml), leader_inputs())
+    };
+    for yaml in [&annotated, &template] {
+        assert_eq!(warnings(&attempt(CURRENT_VERSION_LABEL, &admin(), yaml).unwrap()), [""; 0]);
+        check_denied(attempt(CURRENT_VERSION_LABEL, &tenant(), yaml), "hostPath");
+    }
+    check_denied(attempt(CURRENT_VERSION_LABEL, &admin(), &pod(&spec)), "hostPath");
+    for labels in ["", &format!("{CURRENT_VERSION_LABEL}, boss.dev/enforce: baseline")] {
+        check_denied(attempt(labels, &admin(), &annotated), "hostPath");
+    }
+}
+
+#[test]
 fn ordinary_pods_need_no_label() {
     for spec in [
         PLAIN,
