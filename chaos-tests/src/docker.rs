@@ -37,9 +37,7 @@ impl Docker {
 
     /// Like [`Self::test`], with this many nodes.
     pub fn test_on(nodes: usize, scenario: impl AsyncFnOnce(&mut Self) + Send) {
-        if !binaries::has_tool("tools/docker-clients/complete") {
-            skip::missing("the Docker clients are not installed: run `make deps`");
-        } else if requirements::are_met(&[]) {
+        if Self::is_installed() && requirements::are_met(&[]) {
             let placement = Placement::Isolated(Isolation::default());
             let spec = Spec { servers: 1, nodes, placement, ..Spec::default() };
             let test = async || {
@@ -50,12 +48,26 @@ impl Docker {
         }
     }
 
+    /// Whether the clients are installed. Otherwise, reports the test as skipped.
+    #[must_use]
+    pub fn is_installed() -> bool {
+        let is_installed = binaries::has_tool("tools/docker-clients/complete");
+        if !is_installed {
+            skip::missing("the Docker clients are not installed: run `make deps`");
+        }
+        is_installed
+    }
+
     /// Starts a cluster of isolated machines. Call it within [`net::in_new_namespaces`].
     pub async fn start(spec: Spec) -> Self {
         let mut cluster = Cluster::prepare(spec);
         shell_image::preload(cluster.layout()).expect("the run's directory is writable");
         cluster.isolate_machines(spec.placement).await;
-        let cluster = cluster.bring_up().await;
+        Self::on(cluster.bring_up().await).await
+    }
+
+    /// Serves the Engine API of a running cluster, whose nodes have [`IMAGE`].
+    pub async fn on(cluster: Cluster) -> Self {
         let serve = Serve::start(&cluster, &[]).await;
         let [cli, python] = ["bin/docker", "python/bin/python"]
             .map(|name| client(&cluster, &serve, Self::path(name)));

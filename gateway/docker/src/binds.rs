@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::{local::Local, task::Request};
 use crate::{
-    container::Container,
+    container::{Container, last_exit},
     engine::Engine,
     error::{Error, Result},
     ids,
@@ -41,6 +41,8 @@ const VOLUME_PATH: &str = "/.boss-mounts";
 /// The limits for the files of one mount when its container is created.
 const ENTRIES_MAX: usize = 100_000;
 const BYTES_MAX: u64 = 10 << 30;
+/// The extension of the file beside a record that holds the time of the last exit that was waited for.
+const COPIED_EXIT: &str = "exit";
 
 /// One bind mount of a container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -69,6 +71,22 @@ enum Failure {
     Local(#[from] io::Error),
     #[error("in the container: {0}")]
     Remote(#[from] sandbox::Error),
+}
+
+impl Failure {
+    fn is_local_disk_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Local(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
+    }
+
+    /// Returns the error of a request that has failed to synchronize the mount at `target`.
+    fn to_error(&self, target: &str) -> Error {
+        let mut error = Error::internal(format!("cannot synchronize {target}: {self}"));
+        if self.is_local_disk_full() {
+            error.status = http::StatusCode::INSUFFICIENT_STORAGE;
+        }
+        error
+    }
 }
 
 /// The tasks that synchronize, by the path of their record.
@@ -104,6 +122,10 @@ impl Bind {
 
 /// Adds the volume of these mounts to a new pod.
 pub(crate) fn add_to_pod(spec: &mut v1::PodSpec, binds: &[Bind]) {
+    if binds.iter().any(|bind| !bind.read_only) {
+        // The servers would delete output that has not been copied.
+        spec.ttl_seconds_after_finished = None;
+    }
     let empty_dir = Some(v1::EmptyDirVolume::default());
     spec.volumes.push(v1::Volume { name: VOLUME.to_owned(), empty_dir, ..Default::default() });
     let mount = |path: &str, sub_path, read_only| v1::VolumeMount {
@@ -146,7 +168,8 @@ pub(crate) fn forget(engine: &Engine, container: &Container) {
     if are_used(&container.pod) {
         let path = record_path(engine, &container.pod);
         engine.binds.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&path);
-        let _ = fs::remove_file(path);
+        let _ = fs::remove_file(&path);
+        let _ = fs::remove_file(path.with_extension(COPIED_EXIT));
     }
 }
 
@@ -164,6 +187,34 @@ pub(crate) async fn flush(engine: &Engine, container: &Container, changes: Chang
         }
     }
     Ok(())
+}
+
+/// Whether [`wait_for_copy`] would wait.
+pub(crate) fn has_pending_copy(engine: &Engine, container: &Container) -> bool {
+    pending_exit(engine, container).is_some()
+}
+
+/// Returns when the files of the last finished run are on this machine, so that its exit can be
+/// reported. A failed copy delays only one request: `wait`, `start` and `rm` repeat and report it.
+pub(crate) async fn wait_for_copy(engine: &Engine, container: &Container) {
+    let Some(exit) = pending_exit(engine, container) else { return };
+    let result = flush(engine, container, Changes::All).await;
+    // The container may have been removed meanwhile.
+    if are_available(engine, container) {
+        if let Err(error) = result {
+            engine.warn_about(container, format_args!("its last changes are not copied: {error}"));
+        }
+        let _ = fs::write(record_path(engine, &container.pod).with_extension(COPIED_EXIT), exit);
+    }
+}
+
+/// Returns the time of the last exit, unless it has been waited for.
+fn pending_exit(engine: &Engine, container: &Container) -> Option<String> {
+    let time = last_exit(&container.pod).filter(|_| are_used(&container.pod))?.finished_at?;
+    let exit = format!("{}.{:09}", time.seconds, time.nanos);
+    let path = record_path(engine, &container.pod);
+    let copied = fs::read_to_string(path.with_extension(COPIED_EXIT)).unwrap_or_default();
+    (path.exists() && copied != exit).then_some(exit)
 }
 
 /// Sends a request to the container's task, which is started if necessary. Returns `None` if this

@@ -1,10 +1,15 @@
 //! A container's mounts: volumes are claims, bind mounts are `hostPath` volumes or
 //! [synchronized](crate::binds), and tmpfs mounts are `emptyDir` volumes in memory.
 
+mod agent;
 mod parse;
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
+use boss_policy::profile::ALLOW_HOST_PATH_ANNOTATION;
 use boss_proto::{annotations::POPULATE_VOLUMES, v1};
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -25,10 +30,20 @@ const ANNOTATION: &str = "boss.dev/docker-mounts";
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const MOUNTS_MAX: usize = 64;
 
+/// The bind mounts that a container gets from others, with `VolumesFrom`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum InheritedBinds {
+    None,
+    /// All are `hostPath` volumes of their pods, so admission has allowed them.
+    Admitted,
+    /// One is only in an annotation, which every editor of the namespace can write.
+    Unverified,
+}
+
 /// Adds the mounts of a new container to its pod, and creates the volumes that do not exist. Returns
 /// the bind mounts that must be synchronized.
 pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Result<Vec<Bind>> {
-    let (mounts, inherits_binds) = requested(engine, &container.config).await?;
+    let (mounts, inherited) = requested(engine, &container.config).await?;
     if mounts.is_empty() {
         // A service with volumes may join this one's network, and then needs the same node.
         prefer_nodes_of_volumes(engine, container).await;
@@ -45,9 +60,9 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
         add_to_pod(container.pod.spec.get_or_insert_default(), path, mount)?;
     }
     let mut binds = Vec::new();
-    if !bound.is_empty() && !add_host_paths(engine, &mut container.pod, &bound).await? {
+    if !bound.is_empty() && !add_host_paths(engine, &mut container.pod, &bound, inherited).await? {
         // The other container's record could name any path on this machine.
-        if inherits_binds {
+        if inherited != InheritedBinds::None {
             let next_step = "give this container the bind mounts themselves";
             return Err(Error::unsupported("VolumesFrom with bind mounts", next_step));
         }
@@ -74,8 +89,8 @@ fn to_bind((target, mount): (&String, &Mount)) -> Result<Bind> {
 }
 
 /// Collects the mounts of a request. Explicit ones take precedence over those of other containers,
-/// and these over the image's volumes. Also returns whether another container has provided a bind mount.
-async fn requested(engine: &Engine, config: &Value) -> Result<(Mounts, bool)> {
+/// and these over the image's volumes.
+async fn requested(engine: &Engine, config: &Value) -> Result<(Mounts, InheritedBinds)> {
     let host: HostConfig = request::parse(&config["HostConfig"])?;
     if !matches!(host.volume_driver.as_str(), "" | "local") {
         return Err(Error::unsupported("HostConfig.VolumeDriver", "use local"));
@@ -85,6 +100,7 @@ async fn requested(engine: &Engine, config: &Value) -> Result<(Mounts, bool)> {
     for path in config["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys()) {
         mounts.insert(parse::normalize(&format!("/{path}"))?, Mount::of_volume(""));
     }
+    let mut inherited = InheritedBinds::None;
     for entry in &host.volumes_from {
         let (reference, mode) = entry.split_once(':').unwrap_or((entry, "rw"));
         // A 404 would make the client pull the image.
@@ -92,13 +108,13 @@ async fn requested(engine: &Engine, config: &Value) -> Result<(Mounts, bool)> {
         let other =
             other.map_err(|error| Error::invalid(format!("HostConfig.VolumesFrom: {error}")))?;
         for (path, mut mount) in recorded(&other) {
+            inherited = inherited.max(inheritance(&other.pod, &path, &mount));
             mount.read_only |= mode.split(',').any(|option| option == "ro");
             if !matches!(mount.source, Source::Tmpfs { .. }) {
                 mounts.insert(path, mount);
             }
         }
     }
-    let inherits_binds = mounts.values().any(|mount| matches!(mount.source, Source::Bind { .. }));
     mounts.extend(host.mounts()?);
     check_count(mounts.len())?;
     if mounts.contains_key("/") {
@@ -110,7 +126,23 @@ async fn requested(engine: &Engine, config: &Value) -> Result<(Mounts, bool)> {
             settings.validate()?;
         }
     }
-    Ok((mounts, inherits_binds))
+    Ok((mounts, inherited))
+}
+
+/// Compares a recorded mount with the spec of its pod.
+fn inheritance(pod: &v1::Pod, target: &str, mount: &Mount) -> InheritedBinds {
+    let Source::Bind { path, .. } = &mount.source else { return InheritedBinds::None };
+    let is_admitted = pod.spec.iter().any(|spec| {
+        let is_source = |name: &str| {
+            let named = spec.volumes.iter().filter(|volume| volume.name == name);
+            named.flat_map(|volume| &volume.host_path).any(|source| source.path == *path)
+        };
+        spec.containers.iter().flat_map(|container| &container.volume_mounts).any(|actual| {
+            (&*actual.mount_path, actual.read_only) == (target, mount.read_only)
+                && is_source(&actual.name)
+        })
+    });
+    if is_admitted { InheritedBinds::Admitted } else { InheritedBinds::Unverified }
 }
 
 fn check_count(count: usize) -> Result<()> {
@@ -194,14 +226,30 @@ fn populates_volumes(mounts: &Mounts) -> Result<bool> {
 
 /// Adds bind mounts as `hostPath` volumes if this machine is a node and policy allows them, and returns
 /// whether it has.
-async fn add_host_paths(engine: &Engine, pod: &mut v1::Pod, binds: &Mounts) -> Result<bool> {
+async fn add_host_paths(
+    engine: &Engine,
+    pod: &mut v1::Pod,
+    binds: &Mounts,
+    inherited: InheritedBinds,
+) -> Result<bool> {
     let mut candidate = Box::new(pod.clone());
     for (path, mount) in binds {
         add_to_pod(candidate.spec.get_or_insert_default(), path, mount)?;
     }
-    match local_node::require(engine, &mut candidate, "a hostPath", "").await {
+    let nodes = match local_node::require(engine, &mut candidate, "a hostPath", "").await {
         Err(error) if error.status == StatusCode::BAD_REQUEST => return Ok(false),
-        found => drop(found?),
+        found => found?,
+    };
+    let spec = candidate.spec.get_or_insert_default();
+    let sources = spec.volumes.iter().flat_map(|volume| &volume.host_path);
+    let paths: Vec<PathBuf> = sources.map(|source| PathBuf::from(&source.path)).collect();
+    let is_shared = boss_base::tasks::spawn_blocking(move || agent::shares(&paths));
+    if is_shared.await.map_err(Error::internal)?
+        && inherited != InheritedBinds::Unverified
+        && !Box::pin(local_node::needs_other_node(engine, spec, &nodes)).await?
+    {
+        let annotations = &mut candidate.metadata.get_or_insert_default().annotations;
+        annotations.insert(ALLOW_HOST_PATH_ANNOTATION.to_owned(), "true".to_owned());
     }
     if local_node::is_denied(engine, pod, &candidate, "hostPath").await {
         return Ok(false);

@@ -62,7 +62,7 @@ pub fn obstacle(view: &View, record: &Record, progress: &PodMove) -> Option<Stri
     }
     if let Some(volume) = spec.volumes.iter().find(|volume| volume.host_path.is_some()) {
         return Some(format!(
-            "its hostPath volume {} stays on its node: use a PersistentVolumeClaim",
+            "its hostPath volume {} is a bind mount of its node: use a PersistentVolumeClaim",
             volume.name
         ));
     }

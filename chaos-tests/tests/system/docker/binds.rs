@@ -1,10 +1,13 @@
 //! Tests the bind mounts of a tenant, which `bossctl serve` synchronizes.
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
+mod failures;
+mod local;
+
 use std::{
     fs,
     io::Write,
-    os::unix::fs::{MetadataExt, chown, symlink},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
     path::Path,
 };
 
@@ -98,6 +101,16 @@ async fn files_keep_their_owner_and_their_writers(docker: &Docker) {
     assert_eq!(read(dir.join("log")), "container\nclient\n");
     assert_eq!(dir.join("log").metadata().unwrap().uid(), 1000);
     assert_eq!(dir.join("keys").metadata().unwrap().mode() & 0o777, 0o700);
+
+    let token = dir.join("log");
+    fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
+    // The second owner is outside of every user namespace.
+    for (owner, user) in [(1000, 1000), (4_000_000_000, 0)] {
+        chown(&token, Some(owner), Some(owner)).unwrap();
+        let mount = format!("{}:/token:ro", token.display());
+        let line = format!("run --rm -u {user} -v {mount} {IMAGE} cat /token");
+        assert_eq!(docker.run(&line).await, "container\nclient");
+    }
 }
 
 async fn a_running_container_follows_edits_and_outlives_serve(docker: &mut Docker, dir: &Path) {

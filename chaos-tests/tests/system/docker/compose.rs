@@ -26,7 +26,7 @@ async fn run_suite(docker: &Docker, name: &str) {
     succeed(&docker.python, &["-B", &super::script("projects.py"), name]).await;
 }
 
-/// Sets the namespace's security profile. A bind mount is a `hostPath` only in `privileged`.
+/// Sets the namespace's security profile. In `baseline`, bind mounts are synchronized.
 pub(super) async fn enforce(docker: &Docker, profile: &str) {
     let label = format!("boss.dev/enforce={profile}");
     let args = ["label", "namespace", "default", &label, "--overwrite"];

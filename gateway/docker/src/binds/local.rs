@@ -152,10 +152,11 @@ impl Local {
         Ok(packed)
     }
 
-    /// Returns the owner of the root, as `UID:GID`.
+    /// Returns the owner of the mounted directory or file, as `UID:GID`.
     pub(super) fn owner(&self) -> io::Result<String> {
-        let root = fs::fstat(self.open_root()?)?;
-        Ok(format!("{}:{}", root.st_uid, root.st_gid))
+        let name = self.file.as_deref().unwrap_or(".");
+        let top = fs::statat(self.open_root()?, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        Ok(format!("{}:{}", top.st_uid, top.st_gid))
     }
 
     /// This user always keeps access to the directory.

@@ -41,6 +41,8 @@ pub(super) struct Mirror<'a> {
     /// The file that holds the base in the volume, once this has written it.
     base_entry: Option<Entry>,
     is_saved: bool,
+    /// The paths for which the saved base is outdated by writes of this side.
+    journal: BTreeSet<String>,
     changed: BTreeSet<String>,
 }
 
@@ -70,6 +72,7 @@ impl<'a> Mirror<'a> {
             base: Base::new(),
             base_entry: None,
             is_saved: true,
+            journal: BTreeSet::new(),
         }
     }
 
@@ -91,14 +94,14 @@ impl<'a> Mirror<'a> {
     }
 
     /// Synchronizes the paths that are marked as changed.
-    pub(super) async fn synchronize(&mut self) -> Result<(), String> {
+    pub(super) async fn synchronize(&mut self) -> crate::error::Result<()> {
         for _ in 0..ROUNDS_MAX {
             if self.changed.is_empty() {
                 break;
             }
             if let Err(failure) = self.round().await {
                 self.mark_all_changed();
-                return Err(format!("cannot synchronize {}: {failure}", self.bind.target));
+                return Err(failure.to_error(&self.bind.target));
             }
         }
         Ok(())
@@ -113,6 +116,10 @@ impl<'a> Mirror<'a> {
     pub(super) async fn save(&mut self) -> Result<(), Error> {
         if !self.is_saved && self.has_same_volume().await? {
             self.base_entry = self.remote.save_base(&self.base).await?;
+            if !self.journal.is_empty() {
+                self.journal.clear();
+                self.remote.save_journal(&self.journal).await?;
+            }
             self.is_saved = true;
         }
         Ok(())
@@ -132,6 +139,8 @@ impl<'a> Mirror<'a> {
     async fn round(&mut self) -> Result<(), Failure> {
         if self.base_entry.is_none() {
             self.base = self.remote.load_base().await?;
+            self.journal = self.remote.load_journal().await?;
+            self.base.retain(|path, _| !self.journal.contains(path));
             self.base_entry = self.remote.base_entry().await?;
             if self.base.is_empty() {
                 self.base_entry = self.remote.save_base(&self.base).await?;
@@ -156,15 +165,34 @@ impl<'a> Mirror<'a> {
         }
         self.resolve_conflicts(&actions, &local, &remote).await?;
         self.find_renamed(&actions).await?;
-        self.remove_local(&actions, &local, &remote).await?;
+        let (replaced, deleted): (Vec<_>, Vec<_>) = outermost(&actions, Action::RemoveLocal)
+            .into_iter()
+            .partition(|top| remote.contains_key(*top));
+        self.remove_local(replaced, &local, &remote).await?;
+        self.add_to_journal(&actions).await?;
         self.remove_remote(&actions).await?;
         let downloads = with(&actions, Action::Download);
         let downloads =
             downloads.map(|path| (path.clone(), local.get(path).cloned(), remote[path].clone()));
         self.download_all(downloads.collect()).await?;
+        // A program deletes its input once it has written its output, so the output must arrive first.
+        self.remove_local(deleted, &local, &remote).await?;
         let uploads =
             with(&actions, Action::Upload).map(|path| (path.clone(), local[path].clone()));
         self.upload(uploads.collect()).await
+    }
+
+    /// Records the planned writes in the volume. The next task would otherwise take them for the
+    /// container's, and repeat them on a directory that was moved back meanwhile.
+    async fn add_to_journal(&mut self, actions: &Actions) -> Result<(), Error> {
+        let written = with(actions, Action::Upload).chain(with(actions, Action::RemoveRemote));
+        let mut journal = self.journal.clone();
+        journal.extend(written.filter(|path| self.base.contains_key(*path)).cloned());
+        if journal.len() > self.journal.len() && !self.bind.is_file && !self.bind.read_only {
+            self.remote.save_journal(&journal).await?;
+            self.journal = journal;
+        }
+        Ok(())
     }
 
     /// A few files that were edited in place keep their inode in the container too.
@@ -270,11 +298,11 @@ impl<'a> Mirror<'a> {
 
     async fn remove_local(
         &mut self,
-        actions: &Actions,
+        tops: Vec<&String>,
         local: &Tree,
         remote: &Tree,
     ) -> Result<(), Failure> {
-        for top in outermost(actions, Action::RemoveLocal) {
+        for top in tops {
             let confirmed = self.remote.entry(top).await.map_err(Failure::from);
             if self.tolerate(top, confirmed)?.is_none_or(|now| now.as_ref() != remote.get(top)) {
                 continue;
@@ -293,7 +321,10 @@ impl<'a> Mirror<'a> {
     async fn remove_remote(&mut self, actions: &Actions) -> Result<(), Failure> {
         for top in outermost(actions, Action::RemoveRemote) {
             let removed = self.remote.files().remove(&self.remote.path(top), true).await;
-            if self.tolerate(top, removed.map_err(Failure::from))?.is_some() {
+            if let Err(Error::Api(refusal)) = &removed {
+                // For example, it is the mount point of a volume.
+                self.report("sync_error", top, &refusal.to_string());
+            } else if self.tolerate(top, removed.map_err(Failure::from))?.is_some() {
                 self.forget_tree(top);
             }
         }
@@ -392,7 +423,6 @@ impl<'a> Mirror<'a> {
 
     /// Reports the failure of a single file and returns `None`, so that it does not stop the others.
     fn tolerate<T>(&self, path: &str, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-        use io::ErrorKind::{NotFound, QuotaExceeded, StorageFull};
         let failure = match result {
             Ok(value) => return Ok(Some(value)),
             Err(failure) => failure,
@@ -402,10 +432,8 @@ impl<'a> Mirror<'a> {
             Failure::Remote(
                 Error::FileNotFound(_) | Error::NotADirectory(_) | Error::IsADirectory(_),
             ) => {}
-            Failure::Local(error) if error.kind() == NotFound => {}
-            Failure::Local(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                return Err(failure);
-            }
+            Failure::Local(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Failure::Local(_) if failure.is_local_disk_full() => return Err(failure),
             Failure::Local(_)
             | Failure::Remote(Error::FilePermissionDenied(_) | Error::DirectoryNotEmpty(_)) => {
                 self.report("sync_error", path, &failure.to_string());

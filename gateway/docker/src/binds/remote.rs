@@ -1,6 +1,7 @@
 //! The files of a bind mount in the container.
 
 use std::{
+    collections::BTreeSet,
     io::{self, BufWriter},
     sync::Arc,
 };
@@ -12,6 +13,7 @@ use boss_client::{
 use boss_proto::v1::{self, file_info::Type};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, duplex};
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
@@ -128,10 +130,20 @@ impl Remote {
 
     /// Copies a file into the one at its path, which a program may have open.
     pub(super) async fn overwrite(&self, local: &Local, path: &str) -> Result<Base, Failure> {
+        if self.is_file {
+            match self.write(self.files.clone().owner(local.owner()?), local, path).await {
+                // Only root can give a file away, and only to a user of its namespace.
+                Err(Failure::Remote(error)) if !error.is_transient() => {}
+                result => return result,
+            }
+        }
+        self.write(self.files.clone(), local, path).await
+    }
+
+    async fn write(&self, files: Files, local: &Local, path: &str) -> Result<Base, Failure> {
         let (file, version) = local.open(path)?;
         let mut file = tokio::fs::File::from_std(file);
-        let mut writer =
-            self.files().clone().in_place().create(&self.path(path), Some(version.mode)).await?;
+        let mut writer = files.in_place().create(&self.path(path), Some(version.mode)).await?;
         let mut buffer = vec![0; CHUNK_BYTES];
         while let length @ 1.. = file.read(&mut buffer).await? {
             writer.write(Bytes::copy_from_slice(&buffer[..length])).await?;
@@ -143,11 +155,7 @@ impl Remote {
     /// Reads the base that the volume holds. It is there so that it is lost with the files, and a
     /// volume without it never makes them look deleted.
     pub(super) async fn load_base(&self) -> Result<Base, Error> {
-        let mut base: Base = match self.files().read(&self.base_path, BASE_BYTES_MAX).await {
-            Ok(text) => serde_json::from_slice(&text).unwrap_or_default(),
-            Err(Error::FileNotFound(_) | Error::TooLarge { .. }) => Base::new(),
-            Err(error) => return Err(error),
-        };
+        let mut base: Base = self.read_json(&self.base_path).await?;
         base.retain(|path, _| is_relative(path));
         Ok(base)
     }
@@ -156,6 +164,28 @@ impl Remote {
     pub(super) async fn save_base(&self, base: &Base) -> Result<Option<Entry>, Error> {
         let text = serde_json::to_vec(base).expect("its keys are strings");
         Ok(entry(&self.files().write(&self.base_path, text).await?))
+    }
+
+    /// Reads the paths that were written or removed in the container after the base was saved.
+    pub(super) async fn load_journal(&self) -> Result<BTreeSet<String>, Error> {
+        self.read_json(&self.journal_path()).await
+    }
+
+    pub(super) async fn save_journal(&self, paths: &BTreeSet<String>) -> Result<(), Error> {
+        let text = serde_json::to_vec(paths).expect("they are strings");
+        self.files().write(&self.journal_path(), text).await.map(drop)
+    }
+
+    fn journal_path(&self) -> String {
+        format!("{}.journal", self.base_path)
+    }
+
+    async fn read_json<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T, Error> {
+        match self.files().read(path, BASE_BYTES_MAX).await {
+            Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
+            Err(Error::FileNotFound(_) | Error::TooLarge { .. }) => Ok(T::default()),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) async fn base_entry(&self) -> Result<Option<Entry>, Error> {

@@ -211,10 +211,11 @@ impl Task<'_> {
             }
             None => self.mirrors.iter_mut().for_each(Mirror::mark_all_changed),
         }
-        let mut problem = None;
+        let mut result = Ok(());
         for mirror in &mut self.mirrors {
-            problem = problem.or(mirror.synchronize().await.err());
+            result = result.and(mirror.synchronize().await);
         }
+        let problem = result.as_ref().err().map(ToString::to_string);
         // A single failure is common while a container starts, stops or is removed.
         if problem.is_some() && problem == self.last_problem {
             self.failures += 1;
@@ -225,7 +226,7 @@ impl Task<'_> {
         {
             self.engine.warn_about(self.container, format_args!("{problem}; retrying"));
         }
-        problem.map_or(Ok(()), |problem| Err(Error::internal(problem)))
+        result
     }
 
     async fn save(&mut self, is_last: bool) {

@@ -1,18 +1,21 @@
 //! Describes a container in full.
 
-use axum::response::Response;
+use axum::{extract::State, response::Response};
 use boss_proto::{lifetime, v1};
 use pbjson_types::Timestamp;
 use serde_json::{Value, json};
 
 use super::config;
 use crate::{
+    binds,
     container::{Container, Status, last_exit},
+    engine::Engine,
     mounts, networks, ports,
     response::{self, rfc3339},
 };
 
-pub(super) async fn inspect(container: Container) -> Response {
+pub(super) async fn inspect(State(engine): State<Engine>, container: Container) -> Response {
+    binds::wait_for_copy(&engine, &container).await;
     let command = config::command(&container.config);
     let mut network = networks::settings(&container);
     network["Ports"] = ports::bindings(&container);

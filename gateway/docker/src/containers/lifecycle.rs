@@ -25,7 +25,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 const SIGKILL: u32 = 9;
 const SIGRTMIN: u32 = 34;
 const SIGRTMAX: u32 = 64;
-const KILL: StopOptions = StopOptions { grace_seconds: Some(0), signal: Some(SIGKILL) };
+pub(super) const KILL: StopOptions = StopOptions { grace_seconds: Some(0), signal: Some(SIGKILL) };
 
 pub(super) async fn start(State(engine): State<Engine>, container: Container) -> Result<Response> {
     match container.status() {

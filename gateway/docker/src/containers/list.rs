@@ -4,11 +4,13 @@ use std::cmp::Reverse;
 
 use axum::{extract::State, response::Response};
 use boss_proto::lifetime;
+use futures_util::future::join_all;
 use pbjson_types::Timestamp;
 use serde_json::{Value, json};
 
 use super::{config, inspect::started_at};
 use crate::{
+    binds,
     container::{Container, Status, last_exit},
     engine::Engine,
     error::{Error, Result},
@@ -34,7 +36,10 @@ pub(super) async fn list(State(engine): State<Engine>, params: Params) -> Result
     let limit = params.number::<isize>("limit")?.filter(|limit| *limit > 0);
     let is_all = params.flag("all") || limit.is_some() || !filters.values("status").is_empty();
     let mut all = Container::list(&engine).await?;
-    all.retain(|one| (is_all || one.status().is_running()) && matches(&filters, one));
+    all.retain(|one| matches(&filters, one));
+    // A container that is left out as exited is reported too.
+    join_all(all.iter().map(|one| binds::wait_for_copy(&engine, one))).await;
+    all.retain(|one| is_all || one.status().is_running());
     retain_related(&engine, &filters, &mut all).await?;
     all.sort_by_key(|container| Reverse(container.created_ms()));
     let summaries = all.iter().map(|container| summary(&engine, container));

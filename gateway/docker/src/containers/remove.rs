@@ -1,10 +1,13 @@
 //! Removes containers: on request, by pruning, and after their exit.
 
+use std::time::Duration;
+
 use axum::{extract::State, response::Response};
 use boss_proto::v1;
+use http::StatusCode;
 use serde_json::json;
 
-use super::to_completion;
+use super::{lifecycle::KILL, to_completion};
 use crate::{
     binds::{self, Changes},
     container::{Container, Status},
@@ -15,6 +18,9 @@ use crate::{
     request::Params,
     response,
 };
+
+/// How long a forced removal waits for the container to stop. A lost node never reports it.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn remove(
     State(engine): State<Engine>,
@@ -33,15 +39,18 @@ pub(super) async fn remove(
     }
     let with_volumes = params.flag("v") || has_auto_remove(&container);
     let owner = engine.clone();
-    let removal = async move { delete(&engine, &container, with_volumes).await };
+    let removal = async move {
+        // Without this, the exit would start an automatic removal as well.
+        let session = engine.containers.sessions.get(&container.id);
+        let _starting = session.starting.try_lock();
+        save_binds(&engine, &container, params.flag("force")).await?;
+        delete(&engine, &container, with_volumes).await
+    };
     to_completion(owner, Box::pin(removal)).await?;
     Ok(response::no_content())
 }
 
 async fn delete(engine: &Engine, container: &Container, with_volumes: bool) -> Result<()> {
-    if binds::are_used(&container.pod) && container.status() != Status::Created {
-        save_binds(engine, container).await;
-    }
     container.sandbox(engine).remove(Some(0)).await?;
     binds::forget(engine, container);
     ports::release(engine, container);
@@ -51,11 +60,27 @@ async fn delete(engine: &Engine, container: &Container, with_volumes: bool) -> R
     Ok(())
 }
 
-/// Copies what the container has written. A lost node must not keep it from being removed.
-async fn save_binds(engine: &Engine, container: &Container) {
-    if let Err(error) = binds::flush(engine, container, Changes::All).await {
-        engine.warn_about(container, format_args!("its last changes may be lost: {error}"));
+/// Copies what the container has written. It is killed first, because a file that changes during its
+/// copy would get a state that it never had.
+async fn save_binds(engine: &Engine, container: &Container, force: bool) -> Result<()> {
+    if !binds::are_used(&container.pod) || container.status() == Status::Created {
+        return Ok(());
     }
+    if container.status().is_running() {
+        let sandbox = container.sandbox(engine);
+        let _ = tokio::time::timeout(KILL_TIMEOUT, Box::pin(sandbox.stop_with(KILL))).await;
+    }
+    let Err(mut error) = binds::flush(engine, container, Changes::All).await else { return Ok(()) };
+    // A lost node must not keep it from being removed.
+    if force || error.status != StatusCode::INSUFFICIENT_STORAGE {
+        engine.warn_about(container, format_args!("its last changes may be lost: {error}"));
+        return Ok(());
+    }
+    error.message += &format!(
+        "; make room and run docker rm {}, or add --force to discard its changes",
+        container.name
+    );
+    Err(error)
 }
 
 pub(super) async fn prune(State(engine): State<Engine>, params: Params) -> Result<Response> {
@@ -90,7 +115,9 @@ async fn delete_unless_running(
     if Status::of(&pod).is_running() {
         return Ok(false);
     }
-    delete(engine, &Container { pod, ..container.clone() }, with_volumes).await.map(|()| true)
+    let container = Container { pod, ..container.clone() };
+    save_binds(engine, &container, false).await?;
+    delete(engine, &container, with_volumes).await.map(|()| true)
 }
 
 fn has_auto_remove(container: &Container) -> bool {
@@ -108,6 +135,7 @@ pub(super) fn remove_after_exit(engine: &Engine, container: Container) {
             && !error.is_not_found()
         {
             owned.warn_about(&container, format_args!("cannot remove it: {error}"));
+            owned.containers.sessions.get(&container.id).removal_error.send_replace(Some(error));
         }
     });
 }
@@ -129,7 +157,7 @@ async fn auto_remove(engine: &Engine, container: &Container) -> Result<()> {
 }
 
 /// Takes over the `AutoRemove` containers that an earlier `bossctl serve` has started. Attached
-/// ones are left to their TTL, because another process may still be relaying their output.
+/// ones are left to their TTL or their user, because another process may still be relaying their output.
 pub(crate) async fn resume_auto_removal(engine: Engine) {
     for container in Container::list(&engine).await.unwrap_or_default() {
         if container.status() != Status::Created && container.config["AttachStdout"] != true {

@@ -8,6 +8,8 @@ use std::{
 use boss_proto::v1;
 use tokio::sync::watch;
 
+use crate::error::Error;
+
 #[derive(Default)]
 pub(super) struct Session {
     /// Held during a start or restart, so that auto-removal does not take a restart for an exit.
@@ -16,6 +18,8 @@ pub(super) struct Session {
     pub(super) attached: watch::Sender<Option<v1::TerminalSize>>,
     /// Each client that is reading output holds a receiver, which delays auto-removal.
     pub(super) readers: watch::Sender<()>,
+    /// Why the last auto-removal has failed, for the clients that wait for it.
+    pub(super) removal_error: watch::Sender<Option<Error>>,
 }
 
 /// Values by key, each of which exists for as long as a request holds it.

@@ -47,10 +47,17 @@ async fn outcome(engine: Engine, container: Container, until_removed: bool) -> V
         code = if !is_done && Status::of(pod).is_running() { KILLED } else { exit_code(pod) };
         is_done.then_some(())
     };
-    let result = container.sandbox(&engine).watch_until(&container.pod, check).await;
-    let result = match result {
-        Ok(()) => binds::flush(&engine, &container, Changes::All).await,
-        Err(error) => Err(error.into()),
+    let (sandbox, session) =
+        (container.sandbox(&engine), engine.containers.sessions.get(&container.id));
+    let mut removal_error = session.removal_error.subscribe();
+    let result = tokio::select! {
+        result = Box::pin(sandbox.watch_until(&container.pod, check)) => match result {
+            Ok(()) => binds::flush(&engine, &container, Changes::All).await,
+            Err(error) => Err(error.into()),
+        },
+        _ = removal_error.changed(), if until_removed => {
+            removal_error.borrow().clone().map_or(Ok(()), Err)
+        }
     };
     match result {
         Err(error) if !error.is_not_found() && binds::are_available(&engine, &container) => {

@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use boss_base::backoff::Backoff;
 use boss_client::watch::{EventKind, Item};
-use boss_proto::{object::Resource, v1};
+use boss_proto::{object::Resource, snapshots::is_restoring, v1};
 use pbjson_types::Timestamp;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::{
     binds,
@@ -20,8 +21,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const KILLED: i32 = 137;
 
 pub(crate) fn start(engine: &Engine) {
-    let started_ms = engine.clock.unix_millis();
-    let observer = Observer { engine: Arc::clone(engine), containers: BTreeMap::new(), started_ms };
+    let observer = Observer {
+        engine: Arc::clone(engine),
+        containers: BTreeMap::new(),
+        delayed: BTreeMap::new(),
+        started_ms: engine.clock.unix_millis(),
+    };
     engine.spawn("container watch", observer.run());
 }
 
@@ -29,6 +34,8 @@ struct Observer {
     engine: Engine,
     /// The last state of each container, by id.
     containers: BTreeMap<String, Container>,
+    /// The last report of each container that waits. Its channel is closed when it has been made.
+    delayed: BTreeMap<String, oneshot::Receiver<()>>,
     started_ms: u64,
 }
 
@@ -56,9 +63,10 @@ impl Observer {
             Item::Event { kind, object, .. } => {
                 let Some(container) = container_of(object) else { return };
                 let before = self.containers.remove(&container.id);
-                changed(&self.engine, before.as_ref(), &container);
-                if kind == EventKind::Deleted {
-                    removed(&self.engine, &container);
+                self.changed(before, &container);
+                // A move or a rollback replaces the pod of a container that stays.
+                if kind == EventKind::Deleted && !is_restoring(&container.pod) {
+                    self.removed(&container);
                 } else {
                     self.containers.insert(container.id.clone(), container);
                 }
@@ -72,7 +80,7 @@ impl Observer {
         for container in objects.into_iter().filter_map(container_of) {
             let before = earlier.remove(&container.id);
             if before.is_some() || container.created_ms() >= self.started_ms {
-                changed(&self.engine, before.as_ref(), &container);
+                self.changed(before, &container);
             } else if container.status().is_running() {
                 ports::restore(&self.engine, &container);
                 binds::follow(&self.engine, &container);
@@ -80,8 +88,52 @@ impl Observer {
             self.containers.insert(container.id.clone(), container);
         }
         for container in earlier.values() {
-            removed(&self.engine, container);
+            self.removed(container);
         }
+    }
+
+    fn changed(&mut self, before: Option<Container>, now: &Container) {
+        let was_running = before.as_ref().is_some_and(|before| before.status().is_running());
+        if !now.status().is_running() {
+            ports::release_after_exit(&self.engine, now);
+        } else if !was_running {
+            ports::restore(&self.engine, now);
+        }
+        let started = running_since(now);
+        if started.is_some() && started != before.as_ref().and_then(running_since) {
+            binds::follow(&self.engine, now);
+        }
+        self.report(now, move |engine, now| report_changes(engine, before.as_ref(), now));
+    }
+
+    fn removed(&mut self, container: &Container) {
+        binds::forget(&self.engine, container);
+        ports::release(&self.engine, container);
+        self.report(container, report_removal);
+    }
+
+    /// Emits a container's events in order, once its output has been copied. Other containers do not wait.
+    fn report(
+        &mut self,
+        container: &Container,
+        emit: impl FnOnce(&Engine, &Container) + Send + 'static,
+    ) {
+        self.delayed.retain(|_, report| report.try_recv() == Err(TryRecvError::Empty));
+        let earlier = self.delayed.remove(&container.id);
+        if earlier.is_none() && !binds::has_pending_copy(&self.engine, container) {
+            return emit(&self.engine, container);
+        }
+        let (unfinished, report) = oneshot::channel();
+        self.delayed.insert(container.id.clone(), report);
+        let (engine, container) = (Arc::clone(&self.engine), container.clone());
+        self.engine.spawn("container events", async move {
+            if let Some(earlier) = earlier {
+                let _ = earlier.await;
+            }
+            binds::wait_for_copy(&engine, &container).await;
+            emit(&engine, &container);
+            drop(unfinished);
+        });
     }
 }
 
@@ -89,20 +141,12 @@ fn container_of(object: v1::Object) -> Option<Container> {
     Container::of(v1::Pod::try_from_object(object).ok()?)
 }
 
-fn changed(engine: &Engine, before: Option<&Container>, now: &Container) {
+fn report_changes(engine: &Engine, before: Option<&Container>, now: &Container) {
     let emit = |action: &str| events::container(engine, now, action, &[]);
     if before.is_none() {
         emit("create");
     }
     let statuses = (before.map_or(Status::Created, Container::status), now.status());
-    if !statuses.1.is_running() {
-        ports::release_after_exit(engine, now);
-    } else if !statuses.0.is_running() {
-        ports::restore(engine, now);
-    }
-    if running_since(now).is_some() && running_since(now) != before.and_then(running_since) {
-        binds::follow(engine, now);
-    }
     report_runs(engine, before, now);
     match statuses {
         (Status::Running, Status::Paused) => emit("pause"),
@@ -138,9 +182,7 @@ fn report_runs(engine: &Engine, before: Option<&Container>, now: &Container) {
     }
 }
 
-fn removed(engine: &Engine, container: &Container) {
-    binds::forget(engine, container);
-    ports::release(engine, container);
+fn report_removal(engine: &Engine, container: &Container) {
     if running_since(container).is_some() {
         died(engine, container, KILLED);
     }

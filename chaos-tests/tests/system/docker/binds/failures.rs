@@ -1,0 +1,155 @@
+//! Tests that an interrupted or failed synchronization loses no file.
+
+use std::path::PathBuf;
+
+use boss_chaos_tests::{
+    cluster::{Isolation, Placement, Spec},
+    net, requirements,
+};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+use super::*;
+
+/// Runs a test with synchronized mounts and an empty directory.
+fn test(scenario: impl AsyncFnOnce(&mut Docker, PathBuf) + Send) {
+    Docker::test(async move |docker| {
+        enforce(docker, "baseline").await;
+        let dir = docker.cli.home().join("project");
+        fs::create_dir(&dir).unwrap();
+        scenario(docker, dir).await;
+    });
+}
+
+#[test]
+fn directories_that_return_while_serve_is_stopped_keep_their_files() {
+    test(async |docker, dir| {
+        for name in ["w/removed", "w/replaced", "other"] {
+            fs::create_dir_all(dir.join(name)).unwrap();
+            fs::write(dir.join(name).join("file"), name).unwrap();
+        }
+        docker.run(&format!("run -d --name box -v {}/w:/w {IMAGE} sleep 600", dir.display())).await;
+        exec(docker, "until busybox grep -q removed /.boss-mounts/0.json; do sleep 0.02; done")
+            .await;
+        let moves = [("w/removed", "a"), ("w/replaced", "b"), ("other", "w/replaced")];
+        moves.iter().for_each(|(from, to)| fs::rename(dir.join(from), dir.join(to)).unwrap());
+        assert_eq!(exec(docker, "cat /w/*/file").await, "other");
+        docker.serve.kill();
+        moves.iter().rev().for_each(|(to, from)| fs::rename(dir.join(from), dir.join(to)).unwrap());
+        docker.serve.restart().await;
+        assert_eq!(exec(docker, "cat /w/*/file").await, "w/removedw/replaced");
+        for name in ["w/removed", "w/replaced"] {
+            assert_eq!(read(dir.join(name).join("file")), name);
+        }
+    });
+}
+
+#[test]
+fn output_that_does_not_fit_fails_the_run_and_keeps_the_input_and_the_container() {
+    test(async |docker, dir| {
+        let mount_tmpfs =
+            |flags, size| mount(Some("none"), &dir, Some("tmpfs"), flags, Some(size)).unwrap();
+        mount_tmpfs(MsFlags::empty(), "size=64k");
+        fs::write(dir.join("input"), "input").unwrap();
+        let volume = format!("{}:/w", dir.display());
+        let script = "busybox seq 50000 >/w/output; busybox rm /w/input";
+        let run = docker
+            .cli
+            .run(&["run", "--rm", "--name", "box", "-v", &volume, IMAGE, "sh", "-ec", script])
+            .await;
+        assert!(run.code != 0 && run.stderr.contains("docker rm box"), "{run:?}");
+        assert!(docker.fail("rm box").await.contains("No space left"));
+        assert_eq!(read(dir.join("input")), "input");
+        mount_tmpfs(MsFlags::MS_REMOUNT, "size=4m");
+        docker.run("rm box").await;
+        assert!(read(dir.join("output")).ends_with("\n50000\n") && !dir.join("input").exists());
+        umount2(&dir, MntFlags::MNT_DETACH).unwrap();
+    });
+}
+
+#[test]
+fn a_forced_removal_leaves_a_file_as_it_was_at_the_kill() {
+    test(async |docker, dir| {
+        let volume = format!("{}:/w", dir.display());
+        // Each number is written at the start of the file, and then 4 MiB later.
+        let script = "n=1000000; while n=$((n+1)); do for at in 0 524288; do
+            echo $n | busybox dd of=/w/data bs=8 seek=$at conv=notrunc 2>/dev/null; done; done";
+        docker
+            .cli
+            .succeed(&[
+                "run", "-d", "--rm", "--name", "box", "-v", &volume, IMAGE, "sh", "-ec", script,
+            ])
+            .await;
+        let has_arrived = async || wait::holds(read(dir.join("data")).len() > 4 << 20, "short");
+        docker.cluster.wait("the container's file arrives", has_arrived).await;
+        docker.run("rm -f box").await;
+        let data = read(dir.join("data"));
+        let [first, last] = [0, 4 << 20].map(|at| data[at..][..7].parse::<u32>().unwrap());
+        assert!(first == last || first == last + 1, "{first} and {last}");
+    });
+}
+
+#[test]
+fn a_mount_point_that_is_removed_on_the_client_stops_no_other_file() {
+    test(async |docker, dir| {
+        fs::create_dir(dir.join("modules")).unwrap();
+        docker
+            .run(&format!(
+                "run -d --name box -v {}:/w -v /w/modules {IMAGE} sleep 600",
+                dir.display()
+            ))
+            .await;
+        fs::remove_dir(dir.join("modules")).unwrap();
+        fs::write(dir.join("source"), "new").unwrap();
+        assert_eq!(exec(docker, "echo result >/w/output; cat /w/source").await, "new");
+        assert_eq!(read(dir.join("output")), "result\n");
+    });
+}
+
+#[test]
+fn no_route_reports_an_exit_before_the_output_has_arrived() {
+    test(async |docker, dir| {
+        let events = docker.cli.start(&["events", "--since", "1", "-f", "event=die"], None);
+        for (name, line) in [
+            ("events", ""),
+            ("inspect", "inspect -f {{.State.Status}} inspect"),
+            ("list", "ps -f name=list -f status=exited --format {{.State}}"),
+        ] {
+            let volume = format!("{}/{name}:/w", dir.display());
+            let script = "for n in $(busybox seq 20); do echo page >/w/$n; done";
+            let run = ["run", "-d", "--name", name, "-v", &volume, IMAGE, "sh", "-ec", script];
+            docker.cli.succeed(&run).await;
+            let has_exited = async || match line {
+                "" => wait::holds(events.stdout().contains("die"), "no event"),
+                _ => wait::holds(docker.run(line).await == "exited", "running"),
+            };
+            docker.cluster.wait("the exit is reported", has_exited).await;
+            assert_eq!(fs::read_dir(dir.join(name)).unwrap().count(), 20, "{name}");
+        }
+    });
+}
+
+#[test]
+fn a_container_keeps_its_mounts_when_it_moves_to_another_node() {
+    if !Docker::is_installed() || !requirements::are_met(&[]) {
+        return;
+    }
+    let placement = Placement::Isolated(Isolation::default());
+    let spec = Spec { servers: 1, nodes: 2, placement, ..Spec::default() };
+    let scenario = async || {
+        let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
+        let docker = &Docker::on(cluster).await;
+        enforce(docker, "baseline").await;
+        let dir = docker.cli.home().join("project");
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("source"), "old").unwrap();
+        docker.run(&format!("run -d --name box -v {}:/w {IMAGE} sleep 600", dir.display())).await;
+        Bossctl::of(&docker.cluster).succeed(&["move", "box"]).await;
+        fs::write(dir.join("source"), "new").unwrap();
+        assert_eq!(exec(docker, "echo result >/w/output; cat /w/source*").await, "new");
+        assert_eq!(read(dir.join("output")), "result\n");
+        docker.run("restart -t 0 box").await;
+        let events = docker.run("events --since 1 --until 0s --format {{.Action}}").await;
+        assert!(!events.contains("destroy"), "{events}");
+    };
+    net::in_new_namespaces(async || Box::pin(scenario()).await).unwrap();
+}

@@ -1,0 +1,49 @@
+//! Tests the bind mounts of an administrator whose machine is a node.
+
+use boss_chaos_tests::{docker, serve::Serve};
+
+use super::*;
+use crate::snapshots::apply;
+
+#[test]
+fn an_administrator_gets_real_bind_mounts_and_a_tenant_gains_nothing_from_them() {
+    Docker::test(async |docker| {
+        let file = docker.cli.home().join("file");
+        fs::write(&file, "mine").unwrap();
+        let (inode, mount) =
+            (file.metadata().unwrap().ino().to_string(), format!("-v {}:/f", file.display()));
+        let stat = format!("{IMAGE} busybox stat -c %i /f");
+        assert_eq!(docker.run(&format!("run --rm {mount} {stat}")).await, inode);
+        docker.run(&format!("run -d --name box {mount} {IMAGE} sleep 600")).await;
+        assert_eq!(docker.run(&format!("run --rm --volumes-from box {stat}")).await, inode);
+
+        let tenant = log_in_as_editor(docker).await;
+        for line in ["exec box -- true", "cp box:/f copy", "fork box"] {
+            let refused = tenant.run(&line.split(' ').collect::<Vec<_>>()).await;
+            assert!(
+                refused.code != 0 && refused.stderr.contains("hostPath"),
+                "{line}: {refused:?}"
+            );
+        }
+        let serve = Serve::start(&docker.cluster, &[]).await;
+        let cli = docker::client(&docker.cluster, &serve, Docker::path("bin/docker"));
+        let image = docker.run(&format!("inspect -f {{{{.Id}}}} {IMAGE}")).await;
+        let line = format!("run --name theirs {mount} {image} busybox stat -c %i /f");
+        assert_ne!(cli.succeed(&line.split(' ').collect::<Vec<_>>()).await.trim(), inode);
+        let refused = docker.fail(&format!("run --rm --volumes-from theirs {stat}")).await;
+        assert!(refused.contains("VolumesFrom with bind mounts"), "{refused}");
+    });
+}
+
+/// Changes the user of all programs that start later.
+async fn log_in_as_editor(docker: &Docker) -> Bossctl {
+    let bossctl = Bossctl::of(&docker.cluster);
+    let binding = "kind: ClusterRoleBinding\nmetadata: {name: eve}\n\
+                   roleRef: {kind: ClusterRole, name: edit}\nsubjects: [{kind: User, name: eve}]";
+    apply(&bossctl, &[binding]).await;
+    let token = bossctl.home().join("token");
+    fs::write(&token, docker.cluster.token("eve", &[])).unwrap();
+    fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
+    bossctl.succeed(&["login", "--token-file", "token"]).await;
+    bossctl
+}
