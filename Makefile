@@ -30,13 +30,18 @@ ROUNDS ?= 5
 # The results, logs and packages of `make release-check`.
 RESULTS ?= $(CARGO_TARGET_DIR)/release-check
 
+$(if $(word 2,$(CARGO_TARGET_DIR)),$(error "$(CARGO_TARGET_DIR)" has a space: set CARGO_TARGET_DIR to a path without one))
+# A path as one word of a command, which also works for a checkout in a directory with spaces.
+quote = '$(subst ','\'',$(patsubst ~/%,$(HOME)/%,$1))'
+DEV_DIR = $(call quote,$(BOSS_DEV_DIR))
+
 RELEASE := $(CARGO_TARGET_DIR)/release
 DEBUG := $(CARGO_TARGET_DIR)/debug
 QUICK := $(CARGO_TARGET_DIR)/quick
 TOOLS := $(CARGO_TARGET_DIR)/tools
-BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(QUICK)/bossctl
+BOSSCTL = BOSS_CONFIG=$(DEV_DIR)/bossctl.toml $(QUICK)/bossctl
 CARGO := cargo
-LINTING_CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/.ci/rustc-lint $(CARGO)
+LINTING_CARGO := RUSTC_WORKSPACE_WRAPPER=$(call quote,$(CURDIR))/.ci/rustc-lint $(CARGO)
 # With LINT_BUILD=1, as in CI, `make check` builds the tests while it lints, and `make test` reuses them.
 TEST_CARGO := $(if $(LINT_BUILD),$(LINTING_CARGO),$(CARGO))
 
@@ -103,7 +108,7 @@ wasm:
 
 # boss-wasm is included if `make wasm` has built it.
 install: build
-	install -D -t $(DESTDIR)$(PREFIX)/bin $(addprefix $(RELEASE)/,bossctl boss-server boss-node boss-guest) \
+	install -D -t $(call quote,$(DESTDIR)$(PREFIX))/bin $(addprefix $(RELEASE)/,bossctl boss-server boss-node boss-guest) \
 	    $(wildcard $(RELEASE)/boss-wasm) packaging/boss-vm-setup packaging/boss-local-nodes
 
 # Build the archive, packages and OCI images in DIST; FROM=DIR packages prebuilt binaries, and MACOS=1 adds
@@ -112,7 +117,7 @@ dist:
 	@packaging/dist --check
 	$(if $(FROM),,$(MAKE) build wasm)
 	$(if $(MACOS),packaging/cross-build aarch64-apple-darwin --release)
-	packaging/dist $(or $(FROM),$(RELEASE)) $(DIST)
+	packaging/dist $(call quote,$(or $(FROM),$(RELEASE))) $(call quote,$(DIST))
 dist: export MACOS_BOSSCTL = $(if $(MACOS),$(CARGO_TARGET_DIR)/cross/aarch64-apple-darwin/release/bossctl)
 
 # An alias of `make build wasm`.
@@ -125,7 +130,7 @@ tools: build
 
 # Start 3 servers and a node here, run the example pod, stay up until Ctrl-C.
 run: quick
-	$(QUICK)/bossctl dev up --dir $(BOSS_DEV_DIR) --servers 3 --nodes 1 --example $(EXAMPLE)
+	$(QUICK)/bossctl dev up --dir $(DEV_DIR) --servers 3 --nodes 1 --example $(EXAMPLE)
 
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
@@ -155,7 +160,8 @@ upgrade: deps
 # Run all that a release must pass, or the stages in STAGE, except those that have passed unless FORCE=1; needs root.
 # test-long is a part of it.
 release-check test-long:
-	@PYTHONPATH=$(CURDIR)/packaging exec python3 -B -m release_check '$(RESULTS)' --stage '$(STAGE)' $(if $(FORCE),--force)
+	@PYTHONPATH=$(call quote,$(CURDIR))/packaging exec python3 -B -m release_check $(call quote,$(RESULTS)) \
+	    --stage '$(STAGE)' $(if $(filter-out 0,$(FORCE)),--force)
 test-long: STAGE = upgrade long-* kubernetes explore-* install-script packages cargo-install emulated-*
 test-long: FORCE = 1
 
@@ -222,12 +228,12 @@ fix:
 
 # Run server N of the development cluster in the foreground.
 run-server: quick
-	@test -d $(BOSS_DEV_DIR) || $(QUICK)/bossctl dev init --dir $(BOSS_DEV_DIR) --servers 1 --nodes 1
-	$(QUICK)/boss-server --config $(BOSS_DEV_DIR)/servers/$(N)/server.toml $(if $(filter 1,$(N)),--initialize)
+	@test -d $(DEV_DIR) || $(QUICK)/bossctl dev init --dir $(DEV_DIR) --servers 1 --nodes 1
+	$(QUICK)/boss-server --config $(DEV_DIR)/servers/$(N)/server.toml $(if $(filter 1,$(N)),--initialize)
 
 # Run node NAME of the development cluster in the foreground.
 run-node: quick
-	$(QUICK)/boss-node --config $(BOSS_DEV_DIR)/nodes/$(NAME)/node.toml
+	$(QUICK)/boss-node --config $(DEV_DIR)/nodes/$(NAME)/node.toml
 
 # Apply the example.
 apply-example:
@@ -291,8 +297,8 @@ else ifeq ($(MODE),simulated)
 	$(DEBUG)/boss-chaos simulate --each-bug --seeds $(SEEDS)
 else ifeq ($(MODE),failpoints)
 	$(DEBUG)/boss-chaos points $(addprefix --only ,$(ONLY))
-else
-	$(error MODE must be simulated, failpoints or empty)
+else ifneq ($(MODE),build)
+	$(error MODE must be simulated, failpoints, build or empty)
 endif
 
 # Run EPISODES of E2B's SDK during an upgrade and kills, and then the chaos tests for HOURS, which may be 0; needs root.
@@ -318,5 +324,7 @@ bench-compare: deps $(if $(filter dev,$(BENCH_PROFILE)),,tools)
 
 # Stop the development cluster and delete its state directory.
 clean-dev:
-	-$(QUICK)/bossctl dev down --dir $(BOSS_DEV_DIR)
-	rm -rf $(BOSS_DEV_DIR)
+	-$(QUICK)/bossctl dev down --dir $(DEV_DIR)
+	rm -rf $(DEV_DIR)
+
+include packaging/aliases.mk
