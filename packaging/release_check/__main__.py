@@ -40,7 +40,10 @@ def main(stages: Sequence[Stage]) -> int:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
     directory = Path(os.path.abspath(options.results))
-    directory.mkdir(parents=True, exist_ok=True)
+    if not directory.exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        # In the checkout, its files would count as source.
+        (directory / ".gitignore").write_text("*\n")
     with (directory / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

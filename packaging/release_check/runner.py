@@ -11,17 +11,19 @@ from .steps import Preparation, Stage, Step
 # Ends a stage that hangs. Preparations have no timeout, because a build takes as long as the machine needs.
 STAGE_TIMEOUT_SECONDS = 2 * 60 * 60
 LOG_TAIL_LINES = 20
+CHANGED_FILES_SHOWN = 10
 
 
 class SourceChanged(Exception):
-    """The product source changed during the run, so the packages no longer match it."""
+    """The product source changed during the run, so the packages no longer match it. Names the files."""
 
 
 class Runner:
     """One run of the check, with its results in a directory."""
 
     def __init__(self, directory: Path) -> None:
-        self.results = Results(directory, source.product_digest())
+        self._files = source.product_files()
+        self.results = Results(directory, source.digest(self._files))
         self._prepared: dict[Preparation, bool] = {}
 
     def run(self, stages: Sequence[Stage], *, force: bool) -> bool:
@@ -38,9 +40,9 @@ class Runner:
         except KeyboardInterrupt:
             report("interrupted; run it again to resume")
             return False
-        except SourceChanged:
-            report("stopped, because the product source has changed")
-            self.results.product_digest = source.product_digest()
+        except SourceChanged as names:
+            report(f"stopped, because the product source has changed: {names}. Keep other files outside the checkout")
+            self.results.product_digest = source.digest(source.product_files())
             return False
         return True
 
@@ -86,11 +88,11 @@ class Runner:
         report(f"{step.name}: {status} ({format_duration(seconds)})" + "".join(f"\n    {line}" for line in details))
 
         # The step may have seen either source, so its result is valid for neither.
-        is_unchanged = source.product_digest() == self.results.product_digest
-        digest = self.results.product_digest if is_unchanged else ""
+        changed = sorted({name for name, _ in source.product_files().items() ^ self._files.items()})
+        digest = "" if changed else self.results.product_digest
         self.results.save(step, Result(status, note, seconds, commit, step.command, digest))
-        if not is_unchanged:
-            raise SourceChanged
+        if changed:
+            raise SourceChanged(", ".join(changed[:CHANGED_FILES_SHOWN]))
 
 
 def report(message: str) -> None:

@@ -23,6 +23,8 @@ def run(command: str, log: Path, variables: dict[str, str], timeout: float | Non
             stderr=output,
             start_new_session=True,
         )
+    # If this process is killed, the pipe closes, and the stage does not go on beside the next run.
+    watchdog = subprocess.Popen(["bash", "-c", f"read; kill -- -{process.pid}"], stdin=subprocess.PIPE, start_new_session=True)
     try:
         status = process.wait(timeout)
     except subprocess.TimeoutExpired:
@@ -31,6 +33,9 @@ def run(command: str, log: Path, variables: dict[str, str], timeout: float | Non
     except KeyboardInterrupt:
         stop(process)
         raise
+    finally:
+        watchdog.kill()
+        watchdog.communicate()
     return f"exit status {status}" if status else None
 
 

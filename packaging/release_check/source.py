@@ -16,6 +16,8 @@ NOT_PRODUCT = re.compile(
     """,
     re.VERBOSE,
 )
+# These decide what the stages compare the product with.
+COMPARED = {".ci/release", "docs/reference/configuration.md"}
 
 
 def git(*arguments: str) -> str:
@@ -28,13 +30,16 @@ def commit() -> str:
     return git("rev-parse", "--short=7", "HEAD").strip() + ("+" if git("status", "--porcelain") else "")
 
 
-def product_digest() -> str:
-    """Returns a digest of the files from which the programs and packages are built, whether committed or not."""
+def product_files() -> dict[str, str]:
+    """Returns the mode and hash of each file from which the programs and packages are built, whether committed or not."""
     names = git("ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-    digest = hashlib.sha256()
-    for name in sorted(set(names)):
-        path = Path(name)
-        if path.is_file() and not NOT_PRODUCT.search(name):
-            content = hashlib.sha256(path.read_bytes()).hexdigest()
-            digest.update(os.fsencode(f"{name} {os.access(path, os.X_OK)} {content}\0"))
-    return digest.hexdigest()
+    return {
+        name: f"{os.access(name, os.X_OK)} {hashlib.sha256(Path(name).read_bytes()).hexdigest()}"
+        for name in sorted(set(names))
+        if Path(name).is_file() and (name in COMPARED or not NOT_PRODUCT.search(name))
+    }
+
+
+def digest(files: dict[str, str]) -> str:
+    """Returns a digest of the result of `product_files`."""
+    return hashlib.sha256(os.fsencode("".join(f"{name} {state}\0" for name, state in files.items()))).hexdigest()

@@ -32,6 +32,7 @@ class CheckTest(unittest.TestCase):
     def setUp(self) -> None:
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.checkout = self.directory / "checkout"
+        self.results = "../results"
         self.write("checkout/src/main.rs", "first")
         git = "git -c user.name=Test -c user.email=test@localhost"
         script = f"git init -q && git add . && {git} commit -q --no-gpg-sign -m First && git rev-parse --short=7 HEAD"
@@ -44,7 +45,7 @@ class CheckTest(unittest.TestCase):
 
     def start(self, *options: str) -> subprocess.Popen[str]:
         self.write("ran", "")
-        command = [sys.executable, "-B", "-c", PROGRAM, "../results", *options]
+        command = [sys.executable, "-B", "-c", PROGRAM, self.results, *options]
         return subprocess.Popen(command, cwd=self.checkout, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
     def finish(self, process: subprocess.Popen[str], status: int, ran: list[str]) -> list[str]:
@@ -106,7 +107,7 @@ class CheckTest(unittest.TestCase):
         for name in ("README.md", "docs/page.yaml", "src/tests.rs", "node/tests/a.rs", "chaos-tests/src/a.rs"):
             self.write(f"checkout/{name}", "new")
         self.check(0, [])
-        for name in ("src/main.rs", "docs/systemd/a.service", "cli/verify/src/a.rs"):
+        for name in ("src/main.rs", "docs/systemd/a.service", ".ci/release", "docs/reference/configuration.md"):
             self.write(f"checkout/{name}", "new")
             self.assertEqual(self.check(0, ["a"], "--stage=a"), ["passed", "not run", "not run"])
         self.check(0, ["build", "b-1", "b-2"])
@@ -114,6 +115,23 @@ class CheckTest(unittest.TestCase):
     def test_a_change_of_the_product_during_a_stage_stops_the_run(self) -> None:
         self.write("b-1", "echo second >src/main.rs")
         self.assertEqual(self.check(1, ["a", "build", "b-1"]), ["not run"] * 3)
+        self.assertIn("has changed: src/main.rs.", self.output)
+
+    def test_results_in_the_checkout_are_not_source(self) -> None:
+        self.results = "results"
+        self.check(0, ALL_STEPS)
+
+    def test_a_stage_ends_with_a_run_that_is_killed(self) -> None:
+        self.write("a", "trap 'echo stopped >>../ran; exit' TERM; echo waiting >>../ran; sleep 60")
+        process = self.start()
+        while "waiting" not in self.ran() and process.poll() is None:
+            time.sleep(0.01)
+        process.kill()
+        process.communicate()
+        deadline = time.monotonic() + 30
+        while "stopped" not in self.ran():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.01)
 
     def test_the_real_steps_have_unique_names_and_valid_syntax(self) -> None:
         steps: list[Step] = [*STAGES, *{preparation for stage in STAGES for preparation in stage.needs}]
