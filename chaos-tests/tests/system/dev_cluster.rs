@@ -72,6 +72,21 @@ async fn dev_up_starts_a_working_cluster_and_dev_down_stops_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_example_runs_again_after_a_restart() {
+    let dev = DevCluster::new(1);
+    let bossctl = dev.bossctl();
+    let (example, port) = (manifests::example("process-pod.yaml"), dev.base_port().to_string());
+    let up = ["dev", "up", "--detach", "--servers=1", "--example", &example, "--base-port", &port];
+    // At each restart, the pod has the status that it had before the agent stopped it.
+    for _ in 0..4 {
+        bossctl.succeed(&dev.args(&up)).await;
+        assert!(dev.processes().iter().any(|command| command == "sleep 300"));
+        bossctl.succeed(&dev.args(&["dev", "down"])).await;
+        dev.wait_until_stopped().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_first_pod_after_a_reboot_runs() {
     if !requirements::is_root() {
         return;

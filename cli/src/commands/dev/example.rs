@@ -4,8 +4,9 @@
 use std::{path::Path, time::Duration};
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::{DeleteOptions, Error, Query, watch::Item};
+use boss_client::{DeleteOptions, Error, Query, Sandbox, sandbox, watch::Item};
 use boss_proto::{
+    hibernation,
     intent::PodPhase,
     key::Key,
     kind::Kind,
@@ -18,13 +19,14 @@ use bossctl_runtime::{
     output::{self, Format, Scope},
     terminal,
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::commands::apply;
 
 /// The time that an example's pod has to start running.
 const RUNNING_TIMEOUT: Duration = Duration::from_secs(30);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(
     file: &Path,
@@ -82,24 +84,50 @@ async fn remove_finished(files: &[std::path::PathBuf], session: &Session) -> Res
             continue;
         }
         let failed = |error: Error| Failure::from_client(format!("cannot replace {key}"), &error);
-        let object = match session.client.get(&key).await {
+        // A pod that stays unconfirmed is reported by the wait that follows.
+        let Ok(found) = timeout(RUNNING_TIMEOUT, confirmed_pod(&key, session)).await else {
+            continue;
+        };
+        let pod = match found {
             Err(Error::NotFound(_)) => continue,
             result => result.map_err(failed)?,
         };
-        let uid = object.metadata().map(|metadata| metadata.uid.clone()).unwrap_or_default();
-        if !phase(&object).is_some_and(PodPhase::is_terminal) {
+        let metadata = pod.metadata.clone().unwrap_or_default();
+        if !PodPhase::of(&pod).is_terminal() && metadata.deletion_timestamp.is_none() {
             continue;
         }
         match session.client.delete(&key, &DeleteOptions::default()).await {
             Err(Error::NotFound(_)) => continue,
             deleted => deleted.map_err(failed)?,
         };
-        let deleted = deletion::wait_for_deletion(&session.client, &key, &uid, REMOVAL_TIMEOUT);
+        let deleted =
+            deletion::wait_for_deletion(&session.client, &key, &metadata.uid, REMOVAL_TIMEOUT);
         terminal::with_spinner(&format!("waiting until the old {key} is deleted"), deleted)
             .await
             .map_err(failed)?;
     }
     Ok(())
+}
+
+/// Returns a pod once its status is current. An agent stops its sandboxes when it exits, and they
+/// stay Running until the next agent has reported that.
+async fn confirmed_pod(key: &Key, session: &Session) -> Result<v1::Pod, Error> {
+    loop {
+        let pod = session.client.api::<v1::Pod>(&key.namespace).get(&key.name).await?;
+        // A call would wake a hibernated pod.
+        if PodPhase::of(&pod) != PodPhase::Running || hibernation::summary(&pod).is_some() {
+            return Ok(pod);
+        }
+        let is_running = |process: &v1::Command| process.state() == v1::command::State::Running;
+        match Box::pin(Sandbox::of(&session.client, pod.clone()).processes()).await {
+            Ok(processes) if processes.iter().any(is_running) => return Ok(pod),
+            Ok(_) | Err(sandbox::Error::NotRunning(_) | sandbox::Error::NotFound(_)) => {}
+            Err(error) if error.is_transient() => {}
+            // Its class does not list processes.
+            Err(_) => return Ok(pod),
+        }
+        sleep(STATUS_INTERVAL).await;
+    }
 }
 
 async fn wait_until_running(key: &Key, session: &Session) -> Result<v1::Object, Failure> {
