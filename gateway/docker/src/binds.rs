@@ -17,6 +17,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use boss_base::files;
@@ -43,6 +44,10 @@ const ENTRIES_MAX: usize = 100_000;
 const BYTES_MAX: u64 = 10 << 30;
 /// The extension of the file beside a record that holds the time of the last exit that was waited for.
 const COPIED_EXIT: &str = "exit";
+/// Follows that time if the copy has failed.
+const FAILED: &str = " failed";
+/// How long a request waits for another attempt. A lost node must not stall every `docker ps`.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One bind mount of a container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -195,26 +200,29 @@ pub(crate) fn has_pending_copy(engine: &Engine, container: &Container) -> bool {
 }
 
 /// Returns when the files of the last finished run are on this machine, so that its exit can be
-/// reported. A failed copy delays only one request: `wait`, `start` and `rm` repeat and report it.
+/// reported. After a failure, which `wait`, `start` and `rm` report, it waits only briefly.
 pub(crate) async fn wait_for_copy(engine: &Engine, container: &Container) {
-    let Some(exit) = pending_exit(engine, container) else { return };
-    let result = flush(engine, container, Changes::All).await;
+    let Some((exit, has_failed)) = pending_exit(engine, container) else { return };
+    let limit = if has_failed { RETRY_TIMEOUT } else { Duration::MAX };
+    let result = tokio::time::timeout(limit, flush(engine, container, Changes::All)).await;
     // The container may have been removed meanwhile.
     if are_available(engine, container) {
-        if let Err(error) = result {
+        if let (Ok(Err(error)), false) = (&result, has_failed) {
             engine.warn_about(container, format_args!("its last changes are not copied: {error}"));
         }
-        let _ = fs::write(record_path(engine, &container.pod).with_extension(COPIED_EXIT), exit);
+        let state = if matches!(result, Ok(Ok(()))) { exit } else { exit + FAILED };
+        let _ = fs::write(record_path(engine, &container.pod).with_extension(COPIED_EXIT), state);
     }
 }
 
-/// Returns the time of the last exit, unless it has been waited for.
-fn pending_exit(engine: &Engine, container: &Container) -> Option<String> {
+/// Returns the time of the last exit, unless its files have been copied, and whether that has failed.
+fn pending_exit(engine: &Engine, container: &Container) -> Option<(String, bool)> {
     let time = last_exit(&container.pod).filter(|_| are_used(&container.pod))?.finished_at?;
     let exit = format!("{}.{:09}", time.seconds, time.nanos);
     let path = record_path(engine, &container.pod);
-    let copied = fs::read_to_string(path.with_extension(COPIED_EXIT)).unwrap_or_default();
-    (path.exists() && copied != exit).then_some(exit)
+    let state = fs::read_to_string(path.with_extension(COPIED_EXIT)).unwrap_or_default();
+    let has_failed = state.strip_suffix(FAILED) == Some(&exit);
+    (path.exists() && state != exit).then_some((exit, has_failed))
 }
 
 /// Sends a request to the container's task, which is started if necessary. Returns `None` if this

@@ -32,7 +32,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde_json::{Value, json};
 
 use self::catalog::Image;
-pub(crate) use self::trust::ChosenBy;
+pub(crate) use self::trust::{ChosenBy, require_same_image};
 use crate::{
     container::Container,
     engine::Engine,

@@ -205,6 +205,9 @@ fn host_path(path: &str, create: bool) -> Result<v1::HostPathVolume> {
         Ok(false) => {
             return Err(Error::invalid(format!("bind source path does not exist: {path}")));
         }
+        // Without a type, the node would create a source that is deleted before the start.
+        Ok(true) if !create && Path::new(path).is_dir() => "Directory",
+        Ok(true) if !create && Path::new(path).is_file() => "File",
         // The node may see a path that this user cannot.
         Ok(true) | Err(_) => "",
     };

@@ -15,7 +15,7 @@ use crate::{
     container::{Container, Status, is_outlived_by_sidecar},
     engine::Engine,
     error::{Error, Result},
-    events, networks, ports,
+    events, images, networks, ports,
     request::Params,
     response,
 };
@@ -77,6 +77,7 @@ async fn start_pod(engine: &Engine, container: &Container, session: &Session) ->
             "its bind mounts are those of another machine or user: create the container again",
         ));
     }
+    images::require_same_image(engine, container).await?;
     networks::shared::require_owner(engine, container).await?;
     networks::require_free_addresses(engine, container).await?;
     binds::flush(engine, container, Changes::All).await?;

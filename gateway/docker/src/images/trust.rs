@@ -1,14 +1,14 @@
 //! Keeps users who can write tags from choosing the code of another user's privileged container.
 
 use boss_policy::profile::has_node_access;
-use boss_proto::defaults;
+use boss_proto::{defaults, lifetime::unix_ms, snapshots, v1};
 use futures_util::FutureExt;
 use http::StatusCode;
 
 use super::catalog::Image;
 use crate::{
     binds,
-    container::Container,
+    container::{Container, Status},
     engine::Engine,
     error::{Error, Result},
     ids,
@@ -39,7 +39,7 @@ impl ChosenBy {
     pub(crate) async fn check(&self, engine: &Engine, container: &Container) -> Result<()> {
         let is_allowed = match self {
             Self::Id => true,
-            _ if !reaches_node(container) && !binds::are_used(&container.pod) => true,
+            _ if !needs_trust(container) => true,
             Self::User(user) => engine.client.who_am_i().boxed().await?.username == *user,
             Self::Unknown => false,
         };
@@ -56,8 +56,31 @@ impl ChosenBy {
     }
 }
 
-fn reaches_node(container: &Container) -> bool {
+/// Refuses the first start of such a container if another snapshot has taken the name of its image's.
+pub(crate) async fn require_same_image(engine: &Engine, container: &Container) -> Result<()> {
+    if container.status() != Status::Created || !needs_trust(container) {
+        return Ok(());
+    }
+    let api = engine.client.api::<v1::PodSnapshot>(&engine.namespace);
+    let names: Vec<&str> = container.pod.spec.iter().flat_map(snapshots::used_by).collect();
+    for name in names {
+        let created = match api.get(name).boxed().await {
+            Err(boss_client::Error::NotFound(_)) => None,
+            found => found?.metadata.and_then(|metadata| metadata.creation_timestamp),
+        };
+        if created.is_none_or(|created| unix_ms(&created) > container.created_ms()) {
+            return Err(Error::conflict(format!(
+                "the container has access to its node or to your files, and its image {} was removed or replaced: \
+                 create the container again",
+                container.image()
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn needs_trust(container: &Container) -> bool {
     let mut spec = container.pod.spec.clone().unwrap_or_default();
     defaults::fill_pod(&mut spec);
-    has_node_access(&spec)
+    has_node_access(&spec) || binds::are_used(&container.pod)
 }

@@ -1,6 +1,7 @@
 //! Tests the bind mounts of an administrator whose machine is a node.
 
 use boss_chaos_tests::{docker, serve::Serve};
+use boss_proto::{snapshots, v1};
 
 use super::*;
 use crate::snapshots::apply;
@@ -16,6 +17,13 @@ fn an_administrator_gets_real_bind_mounts_and_a_tenant_gains_nothing_from_them()
         assert_eq!(docker.run(&format!("run --rm {mount} {stat}")).await, inode);
         docker.run(&format!("run -d --name box {mount} {IMAGE} sleep 600")).await;
         assert_eq!(docker.run(&format!("run --rm --volumes-from box {stat}")).await, inode);
+        let gone = docker.cli.home().join("gone");
+        fs::write(&gone, "").unwrap();
+        let source = format!("--mount type=bind,src={},dst=/f", gone.display());
+        docker.run(&format!("create --name orphan {source} {IMAGE} true")).await;
+        fs::remove_file(&gone).unwrap();
+        assert!(docker.fail("start orphan").await.contains("gone") && !gone.exists());
+        docker.run(&format!("create --name later {mount} {stat}")).await;
 
         let tenant = log_in_as_editor(docker).await;
         for line in ["exec box -- true", "cp box:/f copy", "fork box"] {
@@ -32,6 +40,12 @@ fn an_administrator_gets_real_bind_mounts_and_a_tenant_gains_nothing_from_them()
         assert_ne!(cli.succeed(&line.split(' ').collect::<Vec<_>>()).await.trim(), inode);
         let refused = docker.fail(&format!("run --rm --volumes-from theirs {stat}")).await;
         assert!(refused.contains("VolumesFrom with bind mounts"), "{refused}");
+
+        let pod = docker.cluster.client(1).api::<v1::Pod>("default").get("later").await.unwrap();
+        let snapshot = snapshots::used_by(pod.spec.as_ref().unwrap()).next().unwrap();
+        tenant.succeed(&["delete", "podsnapshot", snapshot]).await;
+        tenant.succeed(&["snapshot", "create", "theirs", snapshot, "--replicas=1"]).await;
+        assert!(docker.fail("start later").await.contains("removed or replaced"));
     });
 }
 
