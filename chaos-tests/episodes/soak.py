@@ -31,6 +31,8 @@ MEASURED_SHARE = 0.4
 # The share of the episodes after which the rolling upgrade starts.
 UPGRADE_AT = 0.02
 GROWTH_MAX = 1.1
+# A single sample varies by more than that with the requests in flight.
+SAMPLE_INTERVAL_SECONDS = 0.5
 UID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
@@ -108,8 +110,9 @@ class Cluster:
         """Lists the objects, files, mounts and cgroups of sandboxes."""
         found = self.bossctl("get", "pods,snapshots", "-o", "name").split()
         nodes = self.directory / "nodes"
-        # Sandbox records are kept on purpose, under the UID of their namespace.
-        found += [str(path) for path in nodes.rglob("*") if UID.search(path.name) and path.parent.name != "history"]
+        # Sandbox records are kept on purpose, under the UID of their namespace. Unlike rglob, os.walk allows concurrent deletions.
+        for directory, names, files in os.walk(nodes):
+            found += [f"{directory}/{name}" for name in names + files if UID.search(name) and not directory.endswith("/history")]
         for scratch in "staging", "images/new":
             found += [str(path) for path in nodes.glob(f"*/state/{scratch}/*")]
         found += [str(path) for path in self.layers() - self.image_layers]
@@ -139,6 +142,13 @@ def soak(cluster: Cluster, serve_pid: int, options: argparse.Namespace) -> bool:
     run, count = Run(), options.episodes
     kills = 0
     samples: list[dict[str, float]] = []
+    measured: dict[str, int] = {}
+
+    def sample_until_done() -> bool:
+        if measured:
+            samples.append({name: memory_mib(pid) for name, pid in measured.items()})
+        return len(run.results) == count
+
     pool = ThreadPoolExecutor(options.threads)
     try:
         pool.map(run.episode, range(count))
@@ -148,13 +158,12 @@ def soak(cluster: Cluster, serve_pid: int, options: argparse.Namespace) -> bool:
             cluster.restart(member, signal.SIGTERM)
             wait_until(lambda: len(run.results) == count, options.kill_interval)
         due = time.monotonic()
-        while not wait_until(lambda: len(run.results) == count, due - time.monotonic()):
+        while not wait_until(sample_until_done, due - time.monotonic(), SAMPLE_INTERVAL_SECONDS):
             due = time.monotonic() + options.kill_interval
             victims = MEMBERS
             if len(run.results) >= count * (1 - MEASURED_SHARE):
                 victims = [member for member in MEMBERS if member not in MEASURED]
-                pids = cluster.pids() | {"serve": serve_pid}
-                samples.append({name: memory_mib(pids[name]) for name in [*MEASURED, "serve"]})
+                measured.update({name: pid for name, pid in cluster.pids().items() if name in MEASURED}, serve=serve_pid)
             cluster.restart(random.choice(victims), signal.SIGKILL)
             kills += 1
             log(f"{len(run.results)} episodes have ended")
@@ -175,7 +184,7 @@ def check_memory(samples: list[dict[str, float]]) -> bool:
         values = [sample[name] for sample in samples]
         medians = [statistics.median(values[index * quarter :][:quarter]) for index in range(4)]
         grows = medians[3] > medians[2] * GROWTH_MAX
-        log(f"{name}: {', '.join(f'{mib:.0f}' for mib in medians)} MiB" + (": it grows" if grows else ""))
+        log(f"{name}: {', '.join(f'{mib:.1f}' for mib in medians)} MiB" + (": it grows" if grows else ""))
         is_flat &= not grows
     return is_flat
 
