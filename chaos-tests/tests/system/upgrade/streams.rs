@@ -1,10 +1,11 @@
 //! Tests calls to nodes between servers and agents of different releases.
 
 use boss_chaos_tests::{
+    bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
     manifests::{HALF, HALVES, shell_pod},
+    wait,
 };
-use boss_proto::v1;
 
 use super::release_dir;
 use crate::node_calls::{SCRIPT, assert_calls_work};
@@ -23,15 +24,14 @@ async fn old_and_new_servers_reach_old_and_new_agents() {
     }
     cluster.upgrade_server(1).await;
     cluster.upgrade_node(0).await;
+    let bossctl = Bossctl::of(&cluster);
     for server in [1, 2] {
-        let client = cluster.client(server);
         for pod in pods {
-            let namespace = "default".to_owned();
-            let request = v1::LogsRequest { namespace, name: pod.to_owned(), ..Default::default() };
+            // Through this server only. A new leader learns where an agent is from its next heartbeat.
             let read_log = async || {
-                let records = client.logs(request.clone()).await;
-                let mut records = records.map_err(|error| error.to_string())?;
-                records.message().await.map_err(|status| status.to_string())
+                let output =
+                    bossctl.run(&["--server", &cluster.addresses(server).api, "logs", pod]).await;
+                wait::holds(output.code == 0, output.stderr)
             };
             cluster.wait("the agent has reconnected", read_log).await;
             assert_calls_work(&cluster, server, pod).await;
