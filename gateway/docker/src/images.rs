@@ -32,7 +32,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde_json::{Value, json};
 
 use self::catalog::Image;
-pub(crate) use self::trust::{ChosenBy, require_same_image};
+pub(crate) use self::trust::{ChosenBy, require_resolved_image, require_same_image};
 use crate::{
     container::Container,
     engine::Engine,

@@ -329,7 +329,7 @@ fn is_spec_unchanged(old: Option<&Object>, pod: &Pod) -> bool {
 }
 
 /// Returns the pod that an object with this pod spec is, or that its template creates.
-fn pod_with_defaults(object: &Object, spec: &PodSpec) -> Pod {
+pub(super) fn pod_with_defaults(object: &Object, spec: &PodSpec) -> Pod {
     let metadata =
         object.template().map_or(object.metadata(), |template| template.metadata.as_ref());
     let mut spec = spec.clone();

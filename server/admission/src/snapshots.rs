@@ -21,7 +21,7 @@ use boss_server_objects::{
     uses::{Use, Uses},
 };
 
-use super::{AdmissionContext, Report, check_exec};
+use super::{AdmissionContext, Report, check_exec, pod_security};
 
 impl AdmissionContext<'_> {
     /// Rejects snapshot images in a pod or template until all servers support them.
@@ -65,7 +65,10 @@ impl AdmissionContext<'_> {
             None if spec.pod_name.is_empty() => {
                 report.add("spec.podName", "is missing", "specify the pod to snapshot");
             }
-            None => self.bind_source(&key.namespace, spec, report)?,
+            None => {
+                pod_security::check_snapshot_name(self.view, self.caller, key)?;
+                self.bind_source(&key.namespace, spec, report)?;
+            }
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use boss_proto::{
 use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 
-use super::{AdmissionContext, Report, check_exec};
+use super::{AdmissionContext, Report, check_exec, pod_security};
 
 impl AdmissionContext<'_> {
     /// Binds a new snapshot to its source, and keeps the spec of a stored one.
@@ -44,6 +44,7 @@ impl AdmissionContext<'_> {
             report.add("spec", "needs either claimName or podName", "set exactly one of them");
             return Ok(());
         }
+        pod_security::check_snapshot_name(self.view, self.caller, key)?;
         self.bind_storage_source(&key.namespace, spec, report)
     }
 

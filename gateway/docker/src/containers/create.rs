@@ -104,14 +104,14 @@ async fn configure_and_store(
         }
         stored => stored?,
     };
-    if binds.is_empty() {
-        return Ok(());
+    let mut result = images::require_resolved_image(engine, container).await;
+    if result.is_ok() && !binds.is_empty() {
+        result = binds::record(engine, &sandbox.pod().await?, &binds);
     }
-    let recorded = binds::record(engine, &sandbox.pod().await?, &binds);
-    if recorded.is_err() {
+    if result.is_err() {
         sandbox.remove(Some(0)).await?;
     }
-    recorded
+    result
 }
 
 async fn store(engine: &Engine, container: &Container) -> Result<Sandbox, sandbox::Error> {

@@ -69,14 +69,28 @@ pub(crate) async fn require_same_image(engine: &Engine, container: &Container) -
             found => found?.metadata.and_then(|metadata| metadata.creation_timestamp),
         };
         if created.is_none_or(|created| unix_ms(&created) > container.created_ms()) {
-            return Err(Error::conflict(format!(
-                "the container has access to its node or to your files, and its image {} was removed or replaced: \
-                 create the container again",
-                container.image()
-            )));
+            return Err(image_replaced(container));
         }
     }
     Ok(())
+}
+
+/// Checks the image again once the pod is stored, because nothing protects its snapshot's name before that.
+pub(crate) async fn require_resolved_image(engine: &Engine, container: &Container) -> Result<()> {
+    let name = container.pod.spec.iter().flat_map(snapshots::used_by).next();
+    let Some(name) = name.filter(|_| needs_trust(container)) else { return Ok(()) };
+    match Image::in_snapshot(engine, name).boxed().await? {
+        Some(image) if image.id == container.image_id => Ok(()),
+        _ => Err(image_replaced(container)),
+    }
+}
+
+fn image_replaced(container: &Container) -> Error {
+    Error::conflict(format!(
+        "the container has access to its node or to your files, and its image {} was removed or replaced: \
+         create the container again",
+        container.image()
+    ))
 }
 
 fn needs_trust(container: &Container) -> bool {

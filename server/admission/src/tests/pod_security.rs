@@ -240,6 +240,46 @@ fn a_tenant_can_stop_a_privileged_pod_but_not_exec_into_it() {
 }
 
 #[test]
+fn a_tenant_cannot_create_a_snapshot_that_is_an_image_of_a_privileged_pod() {
+    let privileged = "securityContext: {privileged: true}";
+    let started = format!("containers: [{{image: snapshot.boss.dev/base, {privileged}}}]");
+    let initialized =
+        format!("{PRIVILEGED}, initContainers: [{{name: i, image: snapshot.boss.dev/base}}]");
+    let mounted = |reference: &str| {
+        format!("{PRIVILEGED}, volumes: [{{name: v, image: {{reference: {reference}}}}}]")
+    };
+    for (user, kind) in [
+        (pod(&started), "PodSnapshot"),
+        (pod(&initialized), "PodSnapshot"),
+        (pod(&mounted("snapshot.boss.dev/base")), "PodSnapshot"),
+        (pod(&mounted("storagesnapshot.boss.dev/base")), "StorageSnapshot"),
+        (workload("Deployment", &started), "PodSnapshot"),
+        (workload("CronJob", &started), "PodSnapshot"),
+    ] {
+        let source = "kind: Pod\nmetadata: {name: source}\n\
+                      spec: {containers: [{image: snapshot.boss.dev/bas}]}";
+        let view = [user.as_str(), source].into_iter().fold(
+            cluster(CURRENT_VERSION_LABEL),
+            |view, text| {
+                commit(
+                    &view,
+                    admit(&view, &admin(), create_request(text), leader_inputs()).unwrap(),
+                )
+            },
+        );
+        let create = |identity: Identity, name: &str| {
+            let text =
+                format!("kind: {kind}\nmetadata: {{name: {name}}}\nspec: {{podName: source}}");
+            admit(&view, &identity, create_request(&text), leader_inputs())
+        };
+        let is_forbidden = |result| matches!(result, Err(Refusal::Forbidden { .. }));
+        check_denied(create(tenant(), "base"), "has a snapshot of this name as an image");
+        assert!(!is_forbidden(create(tenant(), "bas")), "{user}");
+        assert!(!is_forbidden(create(admin(), "base")), "{user}");
+    }
+}
+
+#[test]
 fn restricted_requires_what_kubernetes_requires() {
     let view = cluster(&format!("{CURRENT_VERSION_LABEL}, boss.dev/enforce: restricted"));
     let attempt = |spec: &str| admit(&view, &admin(), create_request(&pod(spec)), leader_inputs());
