@@ -13,18 +13,20 @@ GRACE_SECONDS = 60
 
 def run(command: str, log: Path, variables: dict[str, str], timeout: float | None) -> str | None:
     """Returns why the command failed, or None if it succeeded."""
+    # If this process is killed, the pipe closes, and the stage does not go on beside the next run. The stage
+    # reports its own process group, so that it never runs without the watchdog.
+    watch = "read -r group && { read -r; kill -- -$group; }"
+    watchdog = subprocess.Popen(["bash", "-c", watch], stdin=subprocess.PIPE, start_new_session=True)
     with log.open("w") as output:
         print(f"$ {command}", file=output, flush=True)
         process = subprocess.Popen(
-            ["bash", "-euo", "pipefail", "-c", command],
+            ["bash", "-euo", "pipefail", "-c", f"echo $$ >&0; exec </dev/null; {command}"],
             env=os.environ | variables,
-            stdin=subprocess.DEVNULL,
+            stdin=watchdog.stdin,
             stdout=output,
             stderr=output,
             start_new_session=True,
         )
-    # If this process is killed, the pipe closes, and the stage does not go on beside the next run.
-    watchdog = subprocess.Popen(["bash", "-c", f"read; kill -- -{process.pid}"], stdin=subprocess.PIPE, start_new_session=True)
     try:
         status = process.wait(timeout)
     except subprocess.TimeoutExpired:

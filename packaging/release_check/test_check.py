@@ -122,12 +122,8 @@ class CheckTest(unittest.TestCase):
         self.check(0, ALL_STEPS)
 
     def test_a_stage_ends_with_a_run_that_is_killed(self) -> None:
-        self.write("a", "trap 'echo stopped >>../ran; exit' TERM; echo waiting >>../ran; sleep 60")
-        process = self.start()
-        while "waiting" not in self.ran() and process.poll() is None:
-            time.sleep(0.01)
-        process.kill()
-        process.communicate()
+        self.write("a", "trap 'echo stopped >>../ran; exit' TERM; kill -KILL $PPID; for _ in {1..600}; do sleep 0.1; done")
+        self.start().communicate()
         deadline = time.monotonic() + 30
         while "stopped" not in self.ran():
             self.assertLess(time.monotonic(), deadline)
