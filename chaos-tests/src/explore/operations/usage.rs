@@ -49,10 +49,15 @@ async fn compare_with_quota(world: &World, tenant: &str) -> Done {
         world.get::<v1::ResourceQuota>(tenant, "meter").await.and_then(|quota| quota.status);
     let used = status.unwrap_or_default().used;
     let usage = json_of(world, &["-n", tenant, "usage"]).await;
+    let counted = |quota: &str| Some(used.get(quota)?.parse::<Bytes>().ok()?.0);
     let agrees = |column: &str| {
         let quotas = QUOTAS.iter().filter(|(_, other)| *other == column);
-        let amounts = quotas.map(|(quota, _)| Some(used.get(*quota)?.parse::<Bytes>().ok()?.0));
-        amounts.sum::<Option<u64>>() == Some(usage["items"][0][column].as_u64().unwrap_or(0))
+        let sum = quotas.map(|(quota, _)| counted(quota)).sum::<Option<u64>>();
+        // Both quotas count a layer that an image shares with the build cache.
+        let shared = counted("snapshots.storage").min(counted("buildcache.storage"));
+        let shared = shared.filter(|_| column == "storedBytes").unwrap_or(0);
+        let shown = usage["items"][0][column].as_u64().unwrap_or(0);
+        sum.is_some_and(|sum| (sum - shared..=sum).contains(&shown))
     };
     if QUOTAS.iter().all(|(_, column)| agrees(column)) {
         return Ok(());

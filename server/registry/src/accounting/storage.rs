@@ -1,8 +1,9 @@
-//! Finds what namespaces store. The sizes are those that quotas count.
+//! Finds what namespaces store. The sizes are those that quotas count, except that a layer of
+//! both an image and the build cache counts once.
 
 use std::collections::BTreeMap;
 
-use boss_proto::{kind::Kind, quantity::Bytes, v1::object::Body};
+use boss_proto::{kind::Kind, quantity::Bytes, snapshots, v1::object::Body};
 use boss_raft_state::{Record, View, quota::QuotaResource};
 
 use super::created_at;
@@ -45,6 +46,7 @@ pub(super) fn list<'a>(view: &'a View, namespace: Option<&str>) -> Vec<Stored<'a
     for record in records {
         let namespace = &*record.key.namespace;
         let mut bytes = size(record).unwrap_or(0);
+        bytes = bytes.saturating_sub(bytes_in_images(view, record, bytes));
         if matches!(record.kind(), Kind::PodSnapshot | Kind::StorageSnapshot) {
             let left = unassigned
                 .entry(namespace)
@@ -78,6 +80,22 @@ pub(super) fn list<'a>(view: &'a View, namespace: Option<&str>) -> Vec<Stored<'a
     }
     stored.retain(|stored| stored.bytes > 0);
     stored
+}
+
+/// Returns how much of a build step's result a snapshot has too. The step has added the topmost
+/// layers of its content, of `size` bytes in all.
+fn bytes_in_images(view: &View, record: &Record, size: u64) -> u64 {
+    let Some(Body::BuildCacheEntry(entry)) = &record.object.body else { return 0 };
+    let layers =
+        entry.spec.iter().flat_map(|spec| &spec.content).flat_map(|content| &content.layers);
+    let (mut added, mut shared) = (0u64, 0u64);
+    for layer in layers.rev().filter(|layer| !layer.base) {
+        if added < size && view.is_blob_counted(&record.key.namespace, layer) {
+            shared = shared.saturating_add(snapshots::blob_bytes(layer));
+        }
+        added = added.saturating_add(snapshots::blob_bytes(layer));
+    }
+    shared
 }
 
 fn size(record: &Record) -> Option<u64> {

@@ -13,7 +13,7 @@ use crate::accounting::update::usage_transaction;
 
 const START: u64 = 20_000 * DAY_SECONDS;
 
-fn registry(more: Option<v1::Object>) -> View {
+fn registry(more: impl IntoIterator<Item = v1::Object>) -> View {
     let metadata = Some(v1::ObjectMeta { name: "a".to_owned(), ..Default::default() });
     let mut objects: Vec<v1::Object> =
         vec![v1::Namespace { metadata, ..Default::default() }.into()];
@@ -114,6 +114,27 @@ fn namespaces_above_the_limit_share_one_total() {
     let items = items(&view, START, None, START);
     assert_eq!((items[0].namespace.as_str(), items[0].starts), ("", 5));
     assert_eq!(starts(&items), names.len() as u64);
+}
+
+#[test]
+fn a_layer_of_both_an_image_and_the_build_cache_counts_once() {
+    let layers = [("shared", "20Mi"), ("cached", "3Mi")]
+        .map(|(digest, size)| json!({"digest": digest, "size": size}));
+    let entry = |count: usize| {
+        let entry = json!({
+            "metadata": {"namespace": "a", "name": format!("step-{count}")},
+            "spec": {"size": layers[count - 1]["size"], "content": {"layers": layers[..count]}},
+        });
+        serde_json::from_value::<v1::BuildCacheEntry>(entry).unwrap().into()
+    };
+    let image = json!({
+        "metadata": {"namespace": "a", "name": "image"},
+        "status": {"size": "20Mi", "content": {"layers": layers[..1]}},
+    });
+    let image: v1::PodSnapshot = serde_json::from_value(image).unwrap();
+    for objects in [vec![entry(1), entry(2)], vec![entry(1), entry(2), image.into()]] {
+        assert_eq!(items(&registry(objects), START, None, START + 1)[0].stored_bytes, 23 << 20);
+    }
 }
 
 #[test]
