@@ -37,9 +37,14 @@ impl Pull {
 impl Client {
     /// Lists the images of a node.
     pub async fn images(&self, node_name: &str) -> Result<Vec<v1::NodeImage>, Error> {
+        Ok(self.image_list(node_name).await?.images)
+    }
+
+    /// Like [`Self::images`], and also says which of them the node loads on demand.
+    pub async fn image_list(&self, node_name: &str) -> Result<v1::ImageList, Error> {
         let request = v1::ListImagesRequest { node_name: node_name.to_owned() };
         let send = |channel, request| async move { ImagesClient::new(channel).list(request).await };
-        Ok(self.unary(request, send).await?.images)
+        self.unary(request, send).await
     }
 
     /// Makes a node pull an image.

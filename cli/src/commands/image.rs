@@ -27,7 +27,7 @@ use futures_util::future::join_all;
 
 pub(super) use self::login::registry_credentials;
 
-const HEADERS: [&str; 4] = ["NODE", "IMAGE", "DIGEST", "SIZE"];
+const HEADERS: [&str; 5] = ["NODE", "IMAGE", "DIGEST", "SIZE", "LAZY"];
 /// The length of a digest prefix that is enough to distinguish images.
 const DIGEST_LEN: usize = "sha256:".len() + 12;
 
@@ -69,11 +69,11 @@ async fn list(args: &args::ListImages, session: &Session) -> Result<Exit, Failur
         Err(failure) if is_tenant(&failure) => Vec::new(),
         nodes => nodes?,
     };
-    let request = |node: String| async move { session.client.images(&node).await };
+    let request = |node: String| async move { session.client.image_list(&node).await };
     let (mut node_images, failure) =
         request_on_each_node(&nodes, "cannot list the images", request).await;
     let failure = failure.filter(|failure| !is_tenant(failure));
-    node_images.push((built::ANY_NODE.to_owned(), built));
+    node_images.push((built::ANY_NODE.to_owned(), stored(built)));
     match args.output {
         ReportFormat::Table => terminal::print(&table(&node_images)),
         ReportFormat::Json => {
@@ -101,7 +101,7 @@ async fn import(args: &args::ImportImages, session: &Session) -> Result<Exit, Fa
     };
     let importing = request_on_each_node(&nodes, "cannot import the images", import_to);
     let (node_images, failure) = terminal::with_spinner("importing", importing).await;
-    print_images(&node_images);
+    print_images(node_images);
     finish(failure.map(conflict_as_failure))
 }
 
@@ -139,7 +139,7 @@ async fn pull(args: &args::PullImage, session: &Session) -> Result<Exit, Failure
     for image in node_images.iter_mut().flat_map(|(_, images)| images) {
         image.names.retain(|name| *name == requested_name);
     }
-    print_images(&node_images);
+    print_images(node_images);
     finish(failure.map(conflict_as_failure))
 }
 
@@ -277,17 +277,24 @@ fn finish(failure: Option<Failure>) -> Result<Exit, Failure> {
 }
 
 /// Prints the table of images, unless every node failed.
-fn print_images(node_images: &[(String, Vec<NodeImage>)]) {
-    if !node_images.is_empty() {
-        terminal::print(&table(node_images));
+fn print_images(node_images: Vec<(String, Vec<NodeImage>)>) {
+    let lists: Vec<_> =
+        node_images.into_iter().map(|(node, images)| (node, stored(images))).collect();
+    if !lists.is_empty() {
+        terminal::print(&table(&lists));
     }
 }
 
+fn stored(images: Vec<NodeImage>) -> v1::ImageList {
+    v1::ImageList { images, lazy_digests: Vec::new() }
+}
+
 /// Formats one row per tag. An untagged image gets one row with only its digest.
-fn table(node_images: &[(String, Vec<NodeImage>)]) -> String {
+fn table(node_images: &[(String, v1::ImageList)]) -> String {
     let mut rows = Vec::new();
-    for (node, images) in node_images {
-        for image in images {
+    for (node, list) in node_images {
+        for image in &list.images {
+            let lazy = if list.lazy_digests.contains(&image.digest) { "yes" } else { "no" };
             let digest = image.digest.chars().take(DIGEST_LEN).collect::<String>();
             let mut tags: Vec<_> = image.names.iter().filter(|name| !name.contains('@')).collect();
             let no_tag = String::new();
@@ -295,20 +302,27 @@ fn table(node_images: &[(String, Vec<NodeImage>)]) -> String {
                 tags.push(&no_tag);
             }
             rows.extend(tags.into_iter().map(|tag| {
-                vec![node.clone(), short_name(tag).to_owned(), digest.clone(), size(&image.size)]
+                vec![
+                    node.clone(),
+                    short_name(tag).to_owned(),
+                    digest.clone(),
+                    size(&image.size),
+                    lazy.to_owned(),
+                ]
             }));
         }
     }
     output::plain(&HEADERS, &rows)
 }
 
-fn json(node: &str, images: &[NodeImage]) -> Vec<serde_json::Value> {
+fn json(node: &str, list: &v1::ImageList) -> Vec<serde_json::Value> {
     let item = |image: &NodeImage| {
         serde_json::json!({
             "node": node, "names": image.names, "digest": image.digest, "size": image.size,
+            "lazy": list.lazy_digests.contains(&image.digest),
         })
     };
-    images.iter().map(item).collect()
+    list.images.iter().map(item).collect()
 }
 
 fn format_removed(removed: &[(String, v1::RemovedImages)]) -> String {
@@ -384,12 +398,12 @@ mod tests {
             imported: false,
         };
         let names = ["docker.io/library/debian:12", "docker.io/library/debian@sha256:abab"];
-        let found = [("n1".to_owned(), vec![image(&names), image(&[])])];
+        let found = [("n1".to_owned(), stored(vec![image(&names), image(&[])]))];
         assert_eq!(
             table(&found),
-            "NODE   IMAGE       DIGEST                SIZE\n\
-             n1     debian:12   sha256:abababababab   50 MB\n\
-             n1     -           sha256:abababababab   50 MB\n"
+            "NODE   IMAGE       DIGEST                SIZE    LAZY\n\
+             n1     debian:12   sha256:abababababab   50 MB   no\n\
+             n1     -           sha256:abababababab   50 MB   no\n"
         );
     }
 

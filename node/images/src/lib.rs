@@ -297,6 +297,14 @@ impl Images {
         self.index().find(name).is_some_and(|record| self.is_allowed(record))
     }
 
+    /// Lists the images that are loaded on demand.
+    #[must_use]
+    pub fn list_lazy(&self) -> Vec<Digest> {
+        let index = self.index();
+        let lazy = index.all().filter(|record| record.lazy.is_some());
+        lazy.map(|record| record.digest.clone()).collect()
+    }
+
     /// Finds the image with this name, regardless of who may use it.
     fn find_any(&self, name: &Reference) -> Option<(Record, ImageGuard)> {
         let index = self.index();

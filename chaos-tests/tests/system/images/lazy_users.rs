@@ -42,6 +42,8 @@ async fn an_index_that_a_pod_reads_is_not_reclaimed_and_moves_in_a_drain() {
     let Some((mut test, data)) = start_reader().await else { return };
     data_images::remove_layers(&test.registry).await;
     assert_eq!(stored_bytes(&test, "ImageIndexes", "reclaimableBytes").await, 0);
+    let images = test.succeed("image ls --node node-2").await;
+    assert!(images.lines().any(|row| row.contains("data:1") && row.ends_with("yes")), "{images}");
     let report = test.succeed("drain node-1 --deadline 1m").await;
     let indexes = test.succeed("get imageindexes").await;
     assert!(indexes.contains("node-2"), "{report}{indexes}");

@@ -47,7 +47,9 @@ impl ImageStream {
         let Self { start, input, output, images } = self;
         let result = match start.body {
             Some(Request::List(_)) => {
-                Ok(list_response(&[images.list(), images.orphans()].concat()))
+                let listed = [images.list(), images.orphans()].concat();
+                let lazy_digests = images.list_lazy().iter().map(ToString::to_string).collect();
+                Ok(Response::Images(v1::ImageList { lazy_digests, ..to_list(&listed) }))
             }
             Some(Request::Import(start)) => import(&images, start, input).await,
             Some(Request::Pull(request)) => pull(&images, request, &output).await,
@@ -74,7 +76,7 @@ async fn import(
     let (sender, archive) = tokio::io::duplex(PIPE_BYTES);
     let (images, ()) =
         tokio::try_join!(images.import(archive, &names), forward_archive(input, sender))?;
-    Ok(list_response(&images))
+    Ok(Response::Images(to_list(&images)))
 }
 
 async fn pull(
@@ -135,8 +137,8 @@ fn progress_to_proto(progress: ProgressSnapshot) -> v1::PullProgress {
     }
 }
 
-fn list_response(images: &[Image]) -> Response {
-    Response::Images(v1::ImageList { images: images.iter().map(Image::to_proto).collect() })
+fn to_list(images: &[Image]) -> v1::ImageList {
+    v1::ImageList { images: images.iter().map(Image::to_proto).collect(), ..Default::default() }
 }
 
 fn removed_response(removed: Removed) -> Response {
