@@ -1,6 +1,10 @@
 //! Runs `bossctl serve` as a real process on free ports.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use crate::{
     bossctl_run::{Bossctl, RunningCommand},
@@ -29,6 +33,12 @@ impl Serve {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.variables["E2B_API_URL"]
+    }
+
+    /// Its home directory.
+    #[must_use]
+    pub fn home(&self) -> &Path {
+        self.bossctl.home()
     }
 
     /// The environment variables that it printed for the user to export.

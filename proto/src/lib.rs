@@ -6,6 +6,7 @@ pub mod annotations;
 pub mod api_service;
 pub mod audit;
 pub mod autoscaling;
+pub mod bind_mounts;
 pub mod builds;
 pub mod claims;
 pub mod commands;

@@ -99,7 +99,8 @@ impl Files {
     }
 
     /// Makes writes keep the inode of an existing file, so that its hard links and open descriptors
-    /// see the new contents. Such writes are not atomic.
+    /// see the new contents. Such writes are not atomic. It also makes [`Self::make_dir`] set the
+    /// owner and mode of an existing directory.
     #[must_use]
     pub fn in_place(mut self) -> Self {
         self.options.in_place = true;

@@ -1,28 +1,36 @@
-//! Synchronized bind mounts, for containers that cannot have a `hostPath`. A directory is copied into
-//! an `emptyDir` volume and a file into the container, and changes are copied both ways.
+//! Synchronized bind mounts, for containers that cannot have a `hostPath`. Each is copied into an
+//! `emptyDir` volume, and changes are copied both ways.
 //!
 //! Anyone in the namespace can write a pod, so what to copy is recorded on this machine.
 
+mod hash;
 mod local;
 mod mirror;
+mod nesting;
 mod plan;
 mod remote;
 mod task;
+mod trash;
 #[cfg_attr(not(target_os = "linux"), path = "binds/no_watcher.rs")]
 mod watcher;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
     time::Duration,
 };
 
 use boss_base::files;
 use boss_client::sandbox;
-use boss_proto::{lifetime::sandbox_uid, v1};
+use boss_proto::{
+    bind_mounts::{FILE_EXTENSION, VOLUME},
+    lifetime::sandbox_uid,
+    v1,
+};
+use http::StatusCode;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -35,8 +43,6 @@ use crate::{
     ids,
 };
 
-/// The volume of all directories. Each is a subPath that is named after its index.
-const VOLUME: &str = "synchronized-mounts";
 /// Where the container also has the whole volume, because its own mounts may be read-only.
 const VOLUME_PATH: &str = "/.boss-mounts";
 /// The limits for the files of one mount when its container is created.
@@ -49,6 +55,9 @@ const FAILED: &str = " failed";
 /// How long a request waits for another attempt. A lost node must not stall every `docker ps`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The status of a request that has copied all but some of the container's files.
+pub(crate) const INCOMPLETE: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
+
 /// One bind mount of a container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -57,6 +66,9 @@ pub(crate) struct Bind {
     source: PathBuf,
     target: String,
     is_file: bool,
+    /// Whether it is a file in the volume. Release 0.5.0 wrote a file to its target instead.
+    #[serde(default)]
+    is_file_in_volume: bool,
     read_only: bool,
 }
 
@@ -65,7 +77,7 @@ pub(crate) struct Bind {
 pub(crate) enum Changes {
     /// Those that the node has reported, if the container is running.
     Reported,
-    /// By listing all files. No event reports a write to a mapped file.
+    /// Also those without an event, such as writes to mapped files, when the container is not running.
     All,
 }
 
@@ -84,19 +96,35 @@ impl Failure {
         matches!(self, Self::Local(error) if matches!(error.kind(), StorageFull | QuotaExceeded))
     }
 
+    /// Whether the file has changed since the scan. It then has an event of its own.
+    fn is_outdated(&self) -> bool {
+        use sandbox::Error::{FileNotFound, IsADirectory, NotADirectory};
+        match self {
+            Self::Local(error) => error.kind() == io::ErrorKind::NotFound,
+            Self::Remote(error) => {
+                matches!(error, FileNotFound(_) | NotADirectory(_) | IsADirectory(_))
+            }
+        }
+    }
+
     /// Returns the error of a request that has failed to synchronize the mount at `target`.
     fn to_error(&self, target: &str) -> Error {
         let mut error = Error::internal(format!("cannot synchronize {target}: {self}"));
         if self.is_local_disk_full() {
-            error.status = http::StatusCode::INSUFFICIENT_STORAGE;
+            error.status = StatusCode::INSUFFICIENT_STORAGE;
         }
         error
     }
 }
 
-/// The tasks that synchronize, by the path of their record.
+/// The state that all containers share.
 #[derive(Default)]
-pub(crate) struct Shared(Mutex<HashMap<PathBuf, mpsc::UnboundedSender<Request>>>);
+pub(crate) struct Shared {
+    /// The tasks that synchronize, by the path of their record.
+    tasks: Mutex<HashMap<PathBuf, mpsc::UnboundedSender<Request>>>,
+    /// The Unix time in milliseconds at which the trash is pruned next.
+    prune_at: AtomicU64,
+}
 
 impl Bind {
     /// Checks that the source can be copied. `create` makes a missing one a directory. Blocks.
@@ -114,8 +142,9 @@ impl Bind {
                 &"only files and directories can be copied to a node: remove the mount",
             ));
         }
-        let bind = Self { is_file: source.is_file(), source, target: target.to_owned(), read_only };
-        let local = Local::new(&bind);
+        let (is_file, target) = (source.is_file(), target.to_owned());
+        let bind = Self { source, target, is_file, is_file_in_volume: is_file, read_only };
+        let local = Local::new(&bind, BTreeSet::new());
         let tree = local.scan(&[local.top()], &|_, _| ()).map_err(|error| refusal(&error))?;
         if tree.values().map(plan::Entry::bytes).sum::<u64>() > BYTES_MAX {
             let limit = BYTES_MAX >> 30;
@@ -123,10 +152,15 @@ impl Bind {
         }
         Ok(bind)
     }
+
+    /// The path in the volume of the mount with this index.
+    fn sub_path(&self, index: usize) -> String {
+        if self.is_file_in_volume { format!("{index}.{FILE_EXTENSION}") } else { index.to_string() }
+    }
 }
 
-/// Adds the volume of these mounts to a new pod.
-pub(crate) fn add_to_pod(spec: &mut v1::PodSpec, binds: &[Bind]) {
+/// Adds these mounts and their volume to a new pod, which has all of its other mounts. Blocks.
+pub(crate) fn add_to_pod(spec: &mut v1::PodSpec, binds: &mut [Bind]) {
     if binds.iter().any(|bind| !bind.read_only) {
         // The servers would delete output that has not been copied.
         spec.ttl_seconds_after_finished = None;
@@ -141,9 +175,10 @@ pub(crate) fn add_to_pod(spec: &mut v1::PodSpec, binds: &[Bind]) {
         ..Default::default()
     };
     let Some(main) = spec.containers.first_mut() else { return };
+    nesting::resolve_links(binds, &mut main.volume_mounts);
     main.volume_mounts.push(mount(VOLUME_PATH, String::new(), false));
-    for (index, bind) in binds.iter().enumerate().filter(|(_, bind)| !bind.is_file) {
-        main.volume_mounts.push(mount(&bind.target, index.to_string(), bind.read_only));
+    for (index, bind) in binds.iter().enumerate() {
+        main.volume_mounts.push(mount(&bind.target, bind.sub_path(index), bind.read_only));
     }
 }
 
@@ -172,7 +207,7 @@ pub(crate) fn are_available(engine: &Engine, container: &Container) -> bool {
 pub(crate) fn forget(engine: &Engine, container: &Container) {
     if are_used(&container.pod) {
         let path = record_path(engine, &container.pod);
-        engine.binds.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&path);
+        engine.binds.tasks.lock().unwrap_or_else(PoisonError::into_inner).remove(&path);
         let _ = fs::remove_file(&path);
         let _ = fs::remove_file(path.with_extension(COPIED_EXIT));
     }
@@ -236,7 +271,7 @@ fn request(
         return None;
     }
     let path = record_path(engine, &container.pod);
-    let mut tasks = engine.binds.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tasks = engine.binds.tasks.lock().unwrap_or_else(PoisonError::into_inner);
     tasks.retain(|_, task| !task.is_closed());
     if !tasks.contains_key(&path) {
         let lock = File::open(&path).ok()?;

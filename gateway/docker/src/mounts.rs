@@ -66,10 +66,14 @@ pub(crate) async fn configure(engine: &Engine, container: &mut Container) -> Res
             let next_step = "give this container the bind mounts themselves";
             return Err(Error::unsupported("VolumesFrom with bind mounts", next_step));
         }
-        let checked = boss_base::tasks::spawn_blocking(move || bound.iter().map(to_bind).collect());
-        let checked: Result<Vec<Bind>> = checked.await.map_err(Error::internal)?;
-        binds = checked?;
-        binds::add_to_pod(container.pod.spec.get_or_insert_default(), &binds);
+        let mut spec = Box::new(container.pod.spec.take().unwrap_or_default());
+        let added = boss_base::tasks::spawn_blocking(move || {
+            let mut binds = bound.iter().map(to_bind).collect::<Result<Vec<Bind>>>()?;
+            binds::add_to_pod(&mut spec, &mut binds);
+            Ok::<_, Error>((spec, binds))
+        });
+        (spec, binds) = added.await.map_err(Error::internal)??;
+        container.pod.spec = Some(*spec);
     }
     prefer_node_of_project(container);
     prefer_nodes_of_volumes(engine, container).await;

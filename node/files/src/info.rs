@@ -47,6 +47,9 @@ pub(crate) fn describe(path: &Path, metadata: &Metadata, users: &Users) -> Info 
         group: users.group_name(metadata.gid()),
         modified_seconds: metadata.mtime(),
         modified_nanos: u32::try_from(metadata.mtime_nsec()).unwrap_or(0),
+        inode: metadata.ino(),
+        changed_seconds: metadata.ctime(),
+        changed_nanos: u32::try_from(metadata.ctime_nsec()).unwrap_or(0),
         ..Info::default()
     }
 }

@@ -64,7 +64,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
         Operation::Listen => return listen::serve(&path, &users, input, out),
         Operation::Stat => path,
         Operation::Write => write::file(&path, start, owner, input).map(|()| path)?,
-        Operation::MakeDirectory => write::directory(&path, start.mode, owner).map(|()| path)?,
+        Operation::MakeDirectory => write::directory(&path, start, owner).map(|()| path)?,
         Operation::Move => {
             let destination = std::path::absolute(&start.destination)?;
             operations::rename(&path, &destination, owner).map(|()| destination)?

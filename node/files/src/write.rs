@@ -143,9 +143,12 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Err(Errno::LOOP.into())
 }
 
-pub(crate) fn directory(path: &Path, mode: Option<u32>, owner: Option<Owner>) -> io::Result<()> {
+pub(crate) fn directory(path: &Path, start: &Start, owner: Option<Owner>) -> io::Result<()> {
+    if start.in_place && fs::symlink_metadata(path).is_ok_and(|old| old.is_dir()) {
+        return set_access(path, start.mode, owner);
+    }
     create_parents(path, owner)?;
-    create(path, mode.unwrap_or(DIRECTORY_MODE), owner)
+    create(path, start.mode.unwrap_or(DIRECTORY_MODE), owner)
 }
 
 /// Creates the missing directories above `path`.
@@ -163,8 +166,11 @@ pub(crate) fn create_parents(path: &Path, owner: Option<Owner>) -> io::Result<()
 
 fn create(path: &Path, mode: u32, owner: Option<Owner>) -> io::Result<()> {
     fs::create_dir(path)?;
-    let owned = owner.map_or(Ok(()), |Owner { uid, gid }| lchown(path, Some(uid), Some(gid)));
-    owned
-        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode & PERMISSION_BITS)))
-        .inspect_err(|_| drop(fs::remove_dir(path)))
+    set_access(path, Some(mode), owner).inspect_err(|_| drop(fs::remove_dir(path)))
+}
+
+fn set_access(path: &Path, mode: Option<u32>, owner: Option<Owner>) -> io::Result<()> {
+    owner.map_or(Ok(()), |Owner { uid, gid }| lchown(path, Some(uid), Some(gid)))?;
+    let permissions = mode.map(|mode| Permissions::from_mode(mode & PERMISSION_BITS));
+    permissions.map_or(Ok(()), |permissions| fs::set_permissions(path, permissions))
 }

@@ -27,6 +27,7 @@ use boss_proto::ids::Uid;
 use boss_sandbox::container::Mount;
 use rustix::fs::{Mode, OFlags};
 
+pub use empty::create_shared_path;
 pub use files::{File, Files};
 pub use host_path::{Kind, UnknownType};
 pub use store::{ClaimStore, Entry, Record, uid_of as claim_uid};

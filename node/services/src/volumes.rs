@@ -23,6 +23,7 @@ use boss_client::{ACCOUNT_FOLDER_VARIABLE, Client};
 use boss_node_host::volumes::{self, Content, File, Files, Medium, SizeLimitExceeded, Volumes};
 use boss_proto::{
     annotations::{DOCKER_CONTAINER, POPULATE_VOLUMES},
+    bind_mounts,
     ids::{NodeName, Uid},
     quantity::Amounts,
     references,
@@ -237,6 +238,18 @@ impl PodVolumes {
             if let Some(memory) = memory {
                 // `/dev/shm` must be mounted before any mount below it.
                 mounts.insert(0, memory);
+            }
+            if let Some(volume) = prepared.iter().find(|volume| {
+                volume.name == bind_mounts::VOLUME
+                    && matches!(volume.content, Content::Empty { .. })
+            }) {
+                let dir = volume.source.clone();
+                let paths = mounts::bind_mount_paths(&mounts, &dir);
+                let create = move |(path, is_file): (PathBuf, bool)| {
+                    volumes::create_shared_path(&dir, &path, is_file)
+                };
+                let created = self.run_blocking(move || paths.into_iter().try_for_each(create));
+                created.await.map_err(ConfigError::WriteVolume)?;
             }
             for (dir, path, inner) in mounts::nested(&mounts, &prepared) {
                 let target = inner.target.clone();

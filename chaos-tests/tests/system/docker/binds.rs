@@ -3,18 +3,21 @@
 
 mod failures;
 mod local;
+mod nested;
+mod random;
 
 use std::{
     fs,
     io::Write,
     os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
+    cluster::{Isolation, Placement, Spec},
     docker::{Docker, IMAGE},
-    wait,
+    net, requirements, wait,
 };
 
 use super::compose::enforce;
@@ -32,6 +35,45 @@ fn bind_mounts_are_synchronized_both_ways_and_lose_no_file() {
         let refused = docker.fail(&format!("create -v /dev/null:/null {IMAGE} true")).await;
         assert!(refused.contains("only files and directories"), "{refused}");
     });
+}
+
+/// Runs a test with synchronized mounts and an empty directory.
+fn test(scenario: impl AsyncFnOnce(&mut Docker, PathBuf) + Send) {
+    Docker::test(async move |docker| {
+        let dir = prepare(docker).await;
+        scenario(docker, dir).await;
+    });
+}
+
+/// Like [`test`], with two nodes that can move and fork containers.
+fn test_with_checkpoints(scenario: impl AsyncFnOnce(&mut Docker, PathBuf) + Send) {
+    if !Docker::is_installed() || !requirements::are_met(&[]) {
+        return;
+    }
+    let placement = Placement::Isolated(Isolation::default());
+    let spec = Spec { servers: 1, nodes: 2, placement, ..Spec::default() };
+    let test = async || {
+        let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
+        let mut docker = Docker::on(cluster).await;
+        let dir = prepare(&docker).await;
+        scenario(&mut docker, dir).await;
+    };
+    net::in_new_namespaces(async || Box::pin(test()).await).unwrap();
+}
+
+async fn prepare(docker: &Docker) -> PathBuf {
+    enforce(docker, "baseline").await;
+    let dir = docker.cli.home().join("project");
+    fs::create_dir(&dir).unwrap();
+    dir
+}
+
+/// Returns the contents of the copies that the trash has of a path in the container, oldest first.
+fn trashed(docker: &Docker, path: &str) -> Vec<String> {
+    let rounds = fs::read_dir(docker.serve.home().join(".boss/docker/trash")).unwrap();
+    let mut copies: Vec<_> = rounds.map(|round| round.unwrap().path().join(path)).collect();
+    copies.sort();
+    copies.iter().filter(|copy| copy.exists()).map(read).collect()
 }
 
 async fn run(docker: &Docker, mounts: &[String], script: &str) -> String {
@@ -68,6 +110,7 @@ async fn a_run_sees_the_files_and_leaves_its_own(docker: &Docker, dir: &Path) {
     assert_eq!(dir.join("type/deep/file").metadata().unwrap().mode() & 0o7777, 0o755);
     assert_eq!(fs::read_link(dir.join("escape")).unwrap(), Path::new("/etc"));
     assert_eq!(inode(), before, "an unchanged file was copied back");
+    assert_eq!([trashed(docker, "w/gone"), trashed(docker, "w/b")], [["x"], ["2"]]);
 }
 
 async fn a_file_and_a_read_only_directory_are_mounted(docker: &Docker, dir: &Path) {

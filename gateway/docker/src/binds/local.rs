@@ -2,6 +2,7 @@
 //! ever followed. All functions block.
 
 use std::{
+    collections::BTreeSet,
     fs::{File, Metadata, Permissions},
     io::{self, Read, Write},
     os::{
@@ -18,7 +19,9 @@ use rustix::{
 
 use super::{
     Bind, ENTRIES_MAX,
-    plan::{Entry, Tree, Version},
+    hash::Hasher,
+    plan::{Base, Entry, Tree, Version, ancestors, change_time},
+    trash::Trash,
 };
 
 /// The prefix of the files that are being downloaded.
@@ -35,6 +38,8 @@ pub(super) struct Local {
     root: PathBuf,
     /// The name of a mounted file.
     file: Option<String>,
+    /// The paths at which the container has other mounts.
+    covered: BTreeSet<String>,
 }
 
 /// A new entry under a temporary name. It is removed unless it is committed.
@@ -42,19 +47,29 @@ pub(super) struct Staged {
     dir: OwnedFd,
     temporary: String,
     name: String,
+    path: String,
 }
 
 /// Is told of each directory before it is read.
 type OnDirectory<'a> = &'a dyn Fn(BorrowedFd<'_>, &str);
 
 impl Local {
-    pub(super) fn new(bind: &Bind) -> Self {
-        match (bind.source.parent(), bind.source.file_name()) {
-            (Some(dir), Some(name)) if bind.is_file => {
-                Self { root: dir.to_owned(), file: Some(name.to_string_lossy().into_owned()) }
-            }
-            _ => Self { root: bind.source.clone(), file: None },
-        }
+    pub(super) fn new(bind: &Bind, covered: BTreeSet<String>) -> Self {
+        let (root, file) = match (bind.source.parent(), bind.source.file_name()) {
+            (Some(dir), Some(name)) if bind.is_file => (dir, Some(name.to_string_lossy().into())),
+            _ => (&*bind.source, None),
+        };
+        Self { root: root.to_owned(), file, covered }
+    }
+
+    /// Whether another mount hides this path from the container.
+    pub(super) fn is_covered(&self, path: &str) -> bool {
+        self.covered.contains(path) || ancestors(path).any(|dir| self.covered.contains(dir))
+    }
+
+    /// The directories that lead to other mounts, which the node creates and keeps.
+    pub(super) fn mount_point_parents(&self) -> BTreeSet<&str> {
+        self.covered.iter().flat_map(|path| ancestors(path)).collect()
     }
 
     /// The path of all that is mounted.
@@ -68,7 +83,7 @@ impl Local {
         on_directory(root.as_fd(), "");
         let mut tree = Tree::new();
         let mut pending = Vec::new();
-        for top in scope {
+        for top in scope.iter().filter(|top| !self.is_covered(top)) {
             let found = if top.is_empty() { Some(Entry::Directory) } else { self.entry(top)? };
             if self.file.is_none() && found == Some(Entry::Directory) {
                 pending.push(top.clone());
@@ -88,9 +103,10 @@ impl Local {
                 if matches!(name, "." | "..") || name.starts_with(TEMPORARY_PREFIX) {
                     continue;
                 }
-                let Some(entry) = entry_at(&dir, name)? else { continue };
                 let inner =
                     if path.is_empty() { name.to_owned() } else { format!("{path}/{name}") };
+                let entry = entry_at(&dir, name)?.filter(|_| !self.covered.contains(&inner));
+                let Some(entry) = entry else { continue };
                 pending.extend((entry == Entry::Directory).then(|| inner.clone()));
                 if tree.insert(inner, entry).is_none() && tree.len() > ENTRIES_MAX {
                     let problem =
@@ -114,14 +130,23 @@ impl Local {
         Ok((file.into(), version(&stat)))
     }
 
-    /// Writes a tar archive, and returns the entries as they were read. Leaves out files that cannot be.
-    pub(super) fn pack(&self, entries: Tree, output: impl Write) -> io::Result<Tree> {
+    /// Returns the hash of a regular file.
+    pub(super) fn hash(&self, path: &str) -> io::Result<u64> {
+        let mut hasher = Hasher::new();
+        io::copy(&mut hasher.reader(self.open(path)?.0), &mut io::sink())?;
+        Ok(hasher.finish())
+    }
+
+    /// Writes a tar archive, and returns each entry as it was read and as it will be unpacked.
+    /// Leaves out files that cannot be read.
+    pub(super) fn pack(&self, entries: Tree, output: impl Write) -> io::Result<Base> {
         let mut archive = tar::Builder::new(output);
-        let mut packed = Tree::new();
+        let mut packed = Base::new();
         for (path, mut entry) in entries {
             let mut header = tar::Header::new_gnu();
             header.set_size(0);
             header.set_mode(0o755);
+            let mut copy = entry.clone();
             match &mut entry {
                 Entry::Directory => {
                     let (dir, name) = self.parent(&path, false)?;
@@ -143,10 +168,14 @@ impl Local {
                     header.set_mtime(current.modified.0.max(0).unsigned_abs());
                     // A file that shrinks meanwhile has another version, and is sent again.
                     let content = file.chain(io::repeat(0)).take(current.size);
-                    archive.append_data(&mut header, &path, content)?;
+                    let mut hasher = Hasher::new();
+                    archive.append_data(&mut header, &path, hasher.reader(content))?;
+                    // An archive has whole seconds.
+                    let (modified, hash) = ((current.modified.0.max(0), 0), Some(hasher.finish()));
+                    copy = Entry::File(Version { modified, inode: None, hash, ..current });
                 }
             }
-            packed.insert(path, entry);
+            packed.insert(path, (entry, copy));
         }
         archive.into_inner()?.flush()?;
         Ok(packed)
@@ -157,6 +186,11 @@ impl Local {
         let name = self.file.as_deref().unwrap_or(".");
         let top = fs::statat(self.open_root()?, name, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(format!("{}:{}", top.st_uid, top.st_gid))
+    }
+
+    /// Returns the permissions of a directory, with all of its owner's.
+    pub(super) fn directory_mode(&self, path: &str) -> io::Result<u32> {
+        Ok(version(&fs::fstat(descend(self.open_root()?, path, false)?)?).mode | 0o700)
     }
 
     /// This user always keeps access to the directory.
@@ -188,14 +222,25 @@ impl Local {
     }
 
     /// Removes a file, a link or an empty directory, unless it has changed since it was scanned.
-    pub(super) fn remove(&self, path: &str, scanned: &Entry) -> io::Result<()> {
+    pub(super) fn remove(
+        &self,
+        path: &str,
+        scanned: &Entry,
+        trash: Option<&Trash>,
+    ) -> io::Result<()> {
         let (dir, name) = self.parent(path, false)?;
         if entry_at(&dir, name)?.as_ref() != Some(scanned) {
             return Ok(());
         }
-        let flags =
-            if *scanned == Entry::Directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        Ok(fs::unlinkat(dir, name, flags)?)
+        if *scanned == Entry::Directory {
+            return Ok(fs::unlinkat(dir, name, AtFlags::REMOVEDIR)?);
+        }
+        trash.map_or(Ok(()), |trash| trash.take(&dir, path, scanned))?;
+        // Copying takes time, in which the file may have changed.
+        if entry_at(&dir, name)?.as_ref() == Some(scanned) {
+            fs::unlinkat(dir, name, AtFlags::empty())?;
+        }
+        Ok(())
     }
 
     fn stage(&self, path: &str, unique: u64) -> io::Result<Staged> {
@@ -204,6 +249,7 @@ impl Local {
             dir,
             temporary: format!("{TEMPORARY_PREFIX}{unique:x}"),
             name: name.to_owned(),
+            path: path.to_owned(),
         })
     }
 
@@ -235,7 +281,14 @@ impl Local {
 
 impl Staged {
     /// Moves the entry into place and returns it, unless the path has changed since it was scanned.
-    pub(super) fn commit(self, scanned: Option<&Entry>) -> io::Result<Option<Entry>> {
+    pub(super) fn commit(
+        self,
+        scanned: Option<&Entry>,
+        trash: Option<&Trash>,
+    ) -> io::Result<Option<Entry>> {
+        if let Some((trash, old)) = trash.zip(scanned) {
+            trash.copy(&self.dir, &self.path, old)?;
+        }
         if entry_at(&self.dir, &self.name)?.as_ref() != scanned {
             return Ok(None);
         }
@@ -310,12 +363,12 @@ fn entry_at(dir: &OwnedFd, name: &str) -> io::Result<Option<Entry>> {
 #[allow(clippy::useless_conversion, reason = "a mode has 16 bits on macOS")]
 fn version(stat: &Stat) -> Version {
     let nanos = |nanos| u32::try_from(nanos).unwrap_or(0);
-    let changed = stat.st_ctime.saturating_mul(1_000_000_000);
     Version {
         size: stat.st_size.unsigned_abs(),
         modified: (stat.st_mtime, nanos(stat.st_mtime_nsec)),
         mode: u32::from(stat.st_mode & 0o777),
-        inode: Some((stat.st_ino, changed.saturating_add(nanos(stat.st_ctime_nsec).into()))),
+        inode: Some((stat.st_ino, change_time(stat.st_ctime, nanos(stat.st_ctime_nsec)))),
+        hash: None,
     }
 }
 
@@ -341,8 +394,8 @@ mod tests {
         std::fs::write(outside.join("secret"), "text").unwrap();
         symlink(&outside, source.join("link")).unwrap();
         symlink(outside.join("secret"), source.join("file")).unwrap();
-        let bind = Bind { source, target: "/m".into(), is_file: false, read_only: false };
-        let local = Local::new(&bind);
+        let bind = Bind::new(source.to_str().unwrap(), "/m", false, false).unwrap();
+        let local = Local::new(&bind, BTreeSet::new());
         for path in ["link/secret", "../outside/secret", "/etc/passwd", "a/../../outside/secret"] {
             assert!(
                 local.open(path).is_err() && local.stage_file(path, 0o644, 1).is_err(),
@@ -355,7 +408,7 @@ mod tests {
         assert_eq!(Vec::from_iter(tree.keys()), ["file", "link"]);
         assert_eq!(std::fs::read_dir(&outside).unwrap().count(), 1);
 
-        let replaced = Local::new(&Bind { source: bind.source.join("link"), ..bind });
+        let replaced = Local::new(&Bind { source: source.join("link"), ..bind }, BTreeSet::new());
         assert!(replaced.scan(&[String::new()], &|_, _| ()).is_err());
     }
 }

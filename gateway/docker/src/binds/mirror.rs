@@ -1,5 +1,7 @@
 //! Synchronizes one mount: scans what has changed on either side, and carries out the plan.
 
+mod contents;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -7,20 +9,25 @@ use std::{
 };
 
 use boss_client::sandbox::{Error, Files};
+use boss_proto::v1::file_event::Type;
 use futures_util::{StreamExt, future::try_join_all, stream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use self::contents::Evidence;
 use super::{
-    Bind, Failure,
+    Bind, Failure, INCOMPLETE,
     local::Local,
+    nesting,
     plan::{self, Action, Base, Entry, Tree, ancestors, below},
     remote::Remote,
+    trash::Trash,
     watcher::Watcher,
 };
 use crate::{container::Container, engine::Engine, events};
 
 /// With more changed paths than this, the whole mount is scanned.
 const CHANGED_PATHS_MAX: usize = 32;
+/// The extension of the journal's file.
+const JOURNAL: &str = "journal";
 const CONCURRENT_DOWNLOADS: usize = 8;
 /// A conflict or a changed type needs a second round. Later changes wait for the next call.
 const ROUNDS_MAX: usize = 3;
@@ -32,8 +39,6 @@ pub(super) struct Mirror<'a> {
     container: &'a Container,
     index: usize,
     bind: Bind,
-    /// The paths at which files are mounted. Each has a mirror of its own.
-    excluded: Vec<String>,
     local: Arc<Local>,
     remote: Remote,
     watcher: Arc<Watcher>,
@@ -44,6 +49,11 @@ pub(super) struct Mirror<'a> {
     /// The paths for which the saved base is outdated by writes of this side.
     journal: BTreeSet<String>,
     changed: BTreeSet<String>,
+    evidence: Evidence,
+    /// The container's files that this call has failed to copy, with the reason.
+    uncopied: BTreeMap<String, String>,
+    /// That of the current round.
+    trash: Trash,
 }
 
 impl<'a> Mirror<'a> {
@@ -54,16 +64,14 @@ impl<'a> Mirror<'a> {
         watcher: Arc<Watcher>,
     ) -> Self {
         let bind = binds[index].clone();
-        let prefix = format!("{}/", bind.target);
-        let mounted = binds.iter().filter(|other| other.is_file);
-        let excluded =
-            mounted.filter_map(|file| file.target.strip_prefix(&prefix)).map(str::to_owned);
-        let local = Arc::new(Local::new(&bind));
+        let local = Arc::new(Local::new(&bind, nesting::covered(&container.pod, binds, &bind)));
         Self {
             engine,
             container,
             index,
-            excluded: excluded.collect(),
+            evidence: Evidence::default(),
+            uncopied: BTreeMap::new(),
+            trash: Trash::new(engine, container, &bind),
             changed: [local.top()].into(),
             local,
             remote: Remote::new(files, index, &bind),
@@ -89,12 +97,22 @@ impl<'a> Mirror<'a> {
         }
     }
 
+    /// Notes an event of the container.
+    pub(super) fn mark_event(&mut self, path: &str, kind: Type) {
+        let path = if self.bind.is_file { self.local.top() } else { path.to_owned() };
+        self.evidence.add_event(&path, kind);
+        self.mark_changed(path);
+    }
+
     pub(super) fn mark_all_changed(&mut self) {
         self.changed = [self.local.top()].into();
     }
 
-    /// Synchronizes the paths that are marked as changed.
-    pub(super) async fn synchronize(&mut self) -> crate::error::Result<()> {
+    /// Synchronizes the paths that are marked as changed. `has_exited` also checks the files that
+    /// the container may have mapped, and fails if one of its files was not copied.
+    pub(super) async fn synchronize(&mut self, has_exited: bool) -> crate::error::Result<()> {
+        self.is_saved &= !self.evidence.set_exited(has_exited);
+        self.uncopied.clear();
         for _ in 0..ROUNDS_MAX {
             if self.changed.is_empty() {
                 break;
@@ -104,7 +122,13 @@ impl<'a> Mirror<'a> {
                 return Err(failure.to_error(&self.bind.target));
             }
         }
-        Ok(())
+        let Some((path, problem)) = self.uncopied.first_key_value().filter(|_| has_exited) else {
+            return Ok(());
+        };
+        let mut error =
+            crate::error::Error::internal(format!("cannot copy {}: {problem}", self.target(path)));
+        error.status = INCOMPLETE;
+        Err(error)
     }
 
     /// The number of entries that [`Self::save`] would write.
@@ -115,10 +139,11 @@ impl<'a> Mirror<'a> {
     /// Writes the base into the volume, for the next task.
     pub(super) async fn save(&mut self) -> Result<(), Error> {
         if !self.is_saved && self.has_same_volume().await? {
+            self.evidence.save(&self.remote).await?;
             self.base_entry = self.remote.save_base(&self.base).await?;
             if !self.journal.is_empty() {
                 self.journal.clear();
-                self.remote.save_journal(&self.journal).await?;
+                self.remote.save_paths(JOURNAL, &self.journal).await?;
             }
             self.is_saved = true;
         }
@@ -139,19 +164,30 @@ impl<'a> Mirror<'a> {
     async fn round(&mut self) -> Result<(), Failure> {
         if self.base_entry.is_none() {
             self.base = self.remote.load_base().await?;
-            self.journal = self.remote.load_journal().await?;
+            self.journal = self.remote.load_paths(JOURNAL).await?;
+            self.is_saved &= !self.evidence.load(&self.remote).await?;
             self.base.retain(|path, _| !self.journal.contains(path));
             self.base_entry = self.remote.base_entry().await?;
+            if self.base_entry.is_none() && !self.bind.is_file {
+                self.copy_directory_access().await?;
+            }
             if self.base.is_empty() {
                 self.base_entry = self.remote.save_base(&self.base).await?;
             }
         }
+        self.trash = Trash::new(self.engine, self.container, &self.bind);
         let scope = plan::scope(&self.base, &std::mem::take(&mut self.changed));
         let (local, mut remote) = self.scan(&scope).await?;
-        if self.bind.is_file && !self.prepare_file(&local, &mut remote) {
+        if self.bind.is_file && !self.prepare_file(&local, &mut remote)? {
             return Ok(());
         }
-        let actions = plan::plan(&self.base, &scope, (&local, &remote), self.bind.read_only);
+        self.compare_contents(&scope, &local, &mut remote).await?;
+        let mut actions = plan::plan(&self.base, &scope, (&local, &remote), self.bind.read_only);
+        for dir in self.local.mount_point_parents() {
+            if actions.get(dir) == Some(&Action::RemoveRemote) {
+                actions.remove(dir);
+            }
+        }
         let writes_here =
             |action: &Action| matches!(action, Action::Download | Action::RemoveLocal);
         if actions.is_empty()
@@ -164,7 +200,6 @@ impl<'a> Mirror<'a> {
             self.record(path, local.get(path).cloned().zip(remote.get(path).cloned()));
         }
         self.resolve_conflicts(&actions, &local, &remote).await?;
-        self.find_renamed(&actions).await?;
         let (replaced, deleted): (Vec<_>, Vec<_>) = outermost(&actions, Action::RemoveLocal)
             .into_iter()
             .partition(|top| remote.contains_key(*top));
@@ -179,7 +214,17 @@ impl<'a> Mirror<'a> {
         self.remove_local(deleted, &local, &remote).await?;
         let uploads =
             with(&actions, Action::Upload).map(|path| (path.clone(), local[path].clone()));
-        self.upload(uploads.collect()).await
+        self.upload(uploads.collect(), &scope).await
+    }
+
+    /// Sets the owner and mode of the directories that the node has created in a new volume.
+    async fn copy_directory_access(&self) -> Result<(), Failure> {
+        for path in self.local.mount_point_parents().into_iter().rev().chain([""]) {
+            if let Ok(mode) = self.local.directory_mode(path) {
+                self.remote.copy_access(self.local.owner()?, path, mode).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Records the planned writes in the volume. The next task would otherwise take them for the
@@ -189,14 +234,15 @@ impl<'a> Mirror<'a> {
         let mut journal = self.journal.clone();
         journal.extend(written.filter(|path| self.base.contains_key(*path)).cloned());
         if journal.len() > self.journal.len() && !self.bind.is_file && !self.bind.read_only {
-            self.remote.save_journal(&journal).await?;
+            self.remote.save_paths(JOURNAL, &journal).await?;
             self.journal = journal;
         }
         Ok(())
     }
 
     /// A few files that were edited in place keep their inode in the container too.
-    async fn upload(&mut self, mut entries: Tree) -> Result<(), Failure> {
+    async fn upload(&mut self, mut entries: Tree, scope: &[String]) -> Result<(), Failure> {
+        entries.keys().for_each(|path| self.evidence.forget(path));
         if self.bind.is_file && !entries.is_empty() {
             self.base.extend(self.remote.overwrite(&self.local, &self.local.top()).await?);
             return Ok(());
@@ -213,7 +259,8 @@ impl<'a> Mirror<'a> {
             }
         }
         if !entries.is_empty() {
-            self.base.extend(self.remote.upload(&self.local, entries).await?);
+            let uploaded = self.remote.upload(&self.local, entries).await?;
+            self.record_upload(uploaded, scope).await?;
         }
         Ok(())
     }
@@ -222,29 +269,35 @@ impl<'a> Mirror<'a> {
         let (watcher, index, paths) = (Arc::clone(&self.watcher), self.index, scope.to_vec());
         let local = self
             .blocking(move |local| local.scan(&paths, &|dir, path| watcher.add(index, dir, path)));
-        let remote = try_join_all(scope.iter().map(|top| self.remote.scan(top)));
-        let (local, remote) = tokio::join!(local, remote);
-        let (mut local, mut remote) = (local?, remote?.into_iter().flatten().collect::<Tree>());
-        for path in &self.excluded {
-            local.remove(path);
-            remote.remove(path);
-        }
-        Ok((local, remote))
+        let (local, remote) = tokio::join!(local, self.scan_remote(scope));
+        Ok((local?, remote?))
     }
 
-    /// A mounted file is never removed on either side, and replaces that of the image, which is older
-    /// than any upload. Returns whether there is a file to synchronize.
-    fn prepare_file(&mut self, local: &Tree, remote: &mut Tree) -> bool {
-        let name = self.local.top();
+    async fn scan_remote(&self, scope: &[String]) -> Result<Tree, Error> {
+        let trees = try_join_all(scope.iter().map(|top| self.remote.scan(top))).await?;
+        Ok(trees.into_iter().flatten().filter(|(path, _)| !self.local.is_covered(path)).collect())
+    }
+
+    /// A mounted file is never removed on either side. It replaces the empty file that the node has
+    /// created, or that of the image, which is older than any upload. Returns whether there is a
+    /// file to synchronize.
+    fn prepare_file(&mut self, local: &Tree, remote: &mut Tree) -> io::Result<bool> {
+        let (name, is_in_volume) = (self.local.top(), self.bind.is_file_in_volume);
         let is_ours = match (self.base.get(&name), remote.get(&name)) {
             (Some((_, Entry::File(uploaded))), Some(Entry::File(now))) => {
-                now.modified >= uploaded.modified
+                is_in_volume || now.modified >= uploaded.modified
+            }
+            (None, Some(Entry::File(now))) => is_in_volume && now.size > 0,
+            (_, Some(Entry::Directory)) if is_in_volume => {
+                let problem =
+                    "the node has mounted a directory instead of a file: upgrade the node";
+                return Err(io::Error::other(problem));
             }
             _ => false,
         };
         self.base.retain(|path, _| is_ours && *path == name);
         remote.retain(|_, _| is_ours);
-        matches!(local.get(&name), Some(Entry::File(_)))
+        Ok(matches!(local.get(&name), Some(Entry::File(_))))
     }
 
     /// Gives the container's version another name, unless the contents are equal. The next round
@@ -258,9 +311,13 @@ impl<'a> Mirror<'a> {
         for path in with(actions, Action::Conflict) {
             let sides = (local[path].clone(), remote[path].clone());
             if matches!(&sides, (Entry::File(here), Entry::File(there)) if here.size == there.size)
-                && self.tolerate(path, self.has_equal_content(path).await)? == Some(true)
+                && let Some(Some(hash)) = self.tolerate(path, self.common_hash(path).await)?
             {
-                self.record(path, Some(sides));
+                self.record(path, Some((sides.0, sides.1.with_hash(hash))));
+                continue;
+            }
+            if self.bind.is_file {
+                self.resolve_file_conflict(path).await?;
                 continue;
             }
             let suffix = format!(".conflict-{:06x}", self.engine.clock.random_u64() >> 40);
@@ -278,22 +335,19 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Files with the same size and time cannot be told apart in a listing, so one that seems
-    /// deleted may have been renamed over another.
-    async fn find_renamed(&mut self, actions: &Actions) -> Result<(), Failure> {
-        let removed = with(actions, Action::RemoveLocal).filter_map(|path| self.base.get(path));
-        let versions: BTreeSet<&Entry> =
-            removed.map(|(_, there)| there).filter(|there| there.bytes() > 0).collect();
-        let mut replaced = Vec::new();
-        for (path, (here, there)) in self.base.iter().filter(|_| !versions.is_empty()) {
-            if versions.contains(there)
-                && !actions.contains_key(path)
-                && self.tolerate(path, self.has_equal_content(path).await)? == Some(false)
-            {
-                replaced.push((path.clone(), Some(here.clone()), there.clone()));
-            }
-        }
-        self.download_all(replaced).await
+    /// The mount would follow a renamed file, so the container's version goes to the trash.
+    async fn resolve_file_conflict(&mut self, path: &str) -> Result<(), Failure> {
+        let mut copy = tokio::fs::File::from_std(self.trash.create(path)?);
+        self.remote.read(path, &mut copy).await?;
+        let location = self.trash.location(path);
+        let problem = format!(
+            "both sides have changed it; the container's version is {}",
+            location.display()
+        );
+        self.report("conflict", path, &problem);
+        self.evidence.forget(path);
+        self.base.extend(self.remote.overwrite(&self.local, path).await?);
+        Ok(())
     }
 
     async fn remove_local(
@@ -307,10 +361,15 @@ impl<'a> Mirror<'a> {
             if self.tolerate(top, confirmed)?.is_none_or(|now| now.as_ref() != remote.get(top)) {
                 continue;
             }
-            let entries: Vec<_> =
-                below(local, top).map(|path| (path.clone(), local[path].clone())).collect();
+            let describe = |path: &String| {
+                (path.clone(), local[path].clone(), self.evidence.is_deleted_output(path))
+            };
+            let entries: Vec<_> = below(local, top).map(describe).collect();
+            let trash = self.trash.clone();
             let removed = self.blocking(move |local| {
-                entries.iter().rev().try_for_each(|(path, entry)| local.remove(path, entry))
+                entries.iter().rev().try_for_each(|(path, entry, is_disposable)| {
+                    local.remove(path, entry, (!is_disposable).then_some(&trash))
+                })
             });
             self.tolerate(top, removed.await.map_err(Failure::from))?;
             self.forget_tree(top);
@@ -338,8 +397,8 @@ impl<'a> Mirror<'a> {
     ) -> Result<(), Failure> {
         let mirror = &*self;
         let download = |(path, here, there): (String, Option<Entry>, Entry)| async move {
-            let result = mirror.download(&path, here, &there).await;
-            (path, there, result)
+            let result = mirror.download(&path, here, there).await;
+            (path, result)
         };
         let results: Vec<_> = stream::iter(downloads)
             .map(download)
@@ -347,9 +406,15 @@ impl<'a> Mirror<'a> {
             .collect()
             .await;
         let mut outcome = Ok(());
-        for (path, there, result) in results {
+        for (path, result) in results {
+            if let Some(failure) = result.as_ref().err().filter(|failure| !failure.is_outdated()) {
+                self.uncopied.insert(path.clone(), failure.to_string());
+            }
             match self.tolerate(&path, result) {
-                Ok(Some(Some(here))) => self.record(&path, Some((here, there))),
+                Ok(Some(Some(sides))) => {
+                    self.record(&path, Some(sides));
+                    self.evidence.add_download(path);
+                }
                 Ok(Some(None)) => self.mark_changed(path),
                 Ok(None) => {}
                 Err(failure) => outcome = Err(failure),
@@ -358,55 +423,47 @@ impl<'a> Mirror<'a> {
         outcome
     }
 
-    /// Returns the new local entry, or `None` if the old one has changed meanwhile.
+    /// Returns what both sides then have, or `None` if the local entry has changed meanwhile.
     async fn download(
         &self,
         path: &str,
         here: Option<Entry>,
-        there: &Entry,
-    ) -> Result<Option<Entry>, Failure> {
+        mut there: Entry,
+    ) -> Result<Option<(Entry, Entry)>, Failure> {
         let (owned, unique) = (path.to_owned(), self.engine.clock.random_u64());
         let staged = match there.clone() {
             Entry::Directory => {
                 let mode = self.remote.files().stat(&self.remote.path(path)).await?.mode;
                 self.blocking(move |local| local.make_dir(&owned, mode)).await?;
-                return Ok(Some(Entry::Directory));
+                return Ok(Some((Entry::Directory, there)));
             }
             Entry::Symlink(target) => {
                 self.blocking(move |local| local.stage_link(&owned, &target, unique)).await?
             }
             Entry::File(version) => {
-                let mut reader = self.remote.files().open(&self.remote.path(path), 0, None).await?;
-                let (staged, file) = self
-                    .blocking(move |local| local.stage_file(&owned, version.mode, unique))
-                    .await?;
-                let mut file = tokio::fs::File::from_std(file);
-                while let Some(chunk) = reader.next().await? {
-                    file.write_all(&chunk).await?;
-                }
-                file.flush().await?;
+                // The copy may have another mode than the original, if it could not be set.
+                let mode = match self.base.get(path) {
+                    Some((Entry::File(own), Entry::File(old))) if old.mode == version.mode => {
+                        own.mode
+                    }
+                    _ => version.mode,
+                };
+                let (staged, file) =
+                    self.blocking(move |local| local.stage_file(&owned, mode, unique)).await?;
+                let hash = self.remote.read(path, &mut tokio::fs::File::from_std(file)).await?;
+                there = there.with_hash(hash);
                 staged
             }
         };
-        Ok(self.blocking(move |_| staged.commit(here.as_ref())).await?)
-    }
-
-    async fn has_equal_content(&self, path: &str) -> Result<bool, Failure> {
-        let owned = path.to_owned();
-        let (file, version) = self.blocking(move |local| local.open(&owned)).await?;
-        let (mut file, mut remaining) = (tokio::fs::File::from_std(file), version.size);
-        let mut reader = self.remote.files().open(&self.remote.path(path), 0, None).await?;
-        while let Some(chunk) = reader.next().await? {
-            let mut own = vec![0; chunk.len()];
-            if file.read_exact(&mut own).await.is_err() || own != chunk {
-                return Ok(false);
-            }
-            remaining = remaining.saturating_sub(chunk.len() as u64);
-        }
-        Ok(remaining == 0)
+        let trash = (!self.evidence.is_output(path)).then(|| self.trash.clone());
+        let committed =
+            self.blocking(move |_| staged.commit(here.as_ref(), trash.as_ref())).await?;
+        Ok(committed.map(|here| (here, there)))
     }
 
     fn record(&mut self, path: &str, sides: Option<(Entry, Entry)>) {
+        self.uncopied.remove(path);
+        self.evidence.forget(path);
         match sides {
             Some(sides) => self.base.insert(path.to_owned(), sides),
             None => self.base.remove(path),
@@ -416,7 +473,7 @@ impl<'a> Mirror<'a> {
     /// Makes the next round copy whatever either side still has of a tree.
     fn forget_tree(&mut self, top: &str) {
         for path in below(&self.base, top).cloned().collect::<Vec<_>>() {
-            self.base.remove(&path);
+            self.record(&path, None);
         }
         self.mark_changed(top.to_owned());
     }
@@ -428,11 +485,7 @@ impl<'a> Mirror<'a> {
             Err(failure) => failure,
         };
         match &failure {
-            // It has changed since the scan, and has an event of its own.
-            Failure::Remote(
-                Error::FileNotFound(_) | Error::NotADirectory(_) | Error::IsADirectory(_),
-            ) => {}
-            Failure::Local(error) if error.kind() == io::ErrorKind::NotFound => {}
+            _ if failure.is_outdated() => {}
             Failure::Local(_) if failure.is_local_disk_full() => return Err(failure),
             Failure::Local(_)
             | Failure::Remote(Error::FilePermissionDenied(_) | Error::DirectoryNotEmpty(_)) => {
@@ -443,9 +496,14 @@ impl<'a> Mirror<'a> {
         Ok(None)
     }
 
-    fn report(&self, action: &str, path: &str, problem: &str) {
+    /// Returns the path at which the container sees a file.
+    fn target(&self, path: &str) -> String {
         let target = &self.bind.target;
-        let path = if self.bind.is_file { target.clone() } else { format!("{target}/{path}") };
+        if self.bind.is_file { target.clone() } else { format!("{target}/{path}") }
+    }
+
+    fn report(&self, action: &str, path: &str, problem: &str) {
+        let path = self.target(path);
         self.engine.warn_about(self.container, format_args!("{path}: {problem}"));
         events::container(
             self.engine,

@@ -23,8 +23,11 @@ pub(super) struct Version {
     pub(super) modified: (i64, u32),
     /// The permissions, without setuid, setgid and the sticky bit.
     pub(super) mode: u32,
-    /// The inode and its ctime in nanoseconds, which are not known in the container.
+    /// The inode and its ctime in nanoseconds. Nodes of release 0.5.0 do not report them.
     pub(super) inode: Option<(u64, i64)>,
+    /// The hash of a file in the container, if it has been copied or read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) hash: Option<u64>,
 }
 
 /// Entries by their relative path. The root has the empty path, and no entry.
@@ -44,7 +47,28 @@ pub(super) enum Action {
     Conflict,
 }
 
+impl Version {
+    /// The part that a program can set, and that a move of the container keeps.
+    pub(super) fn attributes(&self) -> (u64, (i64, u32), u32) {
+        (self.size, self.modified, self.mode)
+    }
+}
+
 impl Entry {
+    pub(super) fn without_inode(self) -> Self {
+        match self {
+            Self::File(version) => Self::File(Version { inode: None, ..version }),
+            other => other,
+        }
+    }
+
+    pub(super) fn with_hash(self, hash: u64) -> Self {
+        match self {
+            Self::File(version) => Self::File(Version { hash: Some(hash), ..version }),
+            other => other,
+        }
+    }
+
     /// Whether both are the same local file, perhaps with other content.
     pub(super) fn has_inode_of(&self, other: &Self) -> bool {
         let number = |entry: &Self| match entry {
@@ -57,6 +81,11 @@ impl Entry {
     pub(super) fn bytes(&self) -> u64 {
         if let Self::File(version) = self { version.size } else { 0 }
     }
+}
+
+/// Converts a ctime to nanoseconds.
+pub(super) fn change_time(seconds: i64, nanos: u32) -> i64 {
+    seconds.saturating_mul(1_000_000_000).saturating_add(nanos.into())
 }
 
 /// Returns the directories above a path, innermost first, without the root.
@@ -150,7 +179,7 @@ mod tests {
     use super::*;
 
     fn file(size: u64) -> Entry {
-        Entry::File(Version { size, modified: (0, 0), mode: 0o644, inode: None })
+        Entry::File(Version { size, modified: (0, 0), mode: 0o644, inode: None, hash: None })
     }
 
     /// Applies edits to a tree: 0 removes, 1 makes a directory, and other numbers write a file.

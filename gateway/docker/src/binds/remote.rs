@@ -14,13 +14,14 @@ use boss_proto::v1::{self, file_info::Type};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, duplex};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex};
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
 use super::{
     Bind, Failure, VOLUME_PATH,
+    hash::Hasher,
     local::{Local, TEMPORARY_PREFIX, is_relative},
-    plan::{Base, Entry, Tree, Version},
+    plan::{Base, Entry, Tree, Version, change_time},
 };
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -29,7 +30,7 @@ const BASE_BYTES_MAX: usize = 128 << 20;
 /// One mount.
 pub(super) struct Remote {
     files: Files,
-    /// The directory in the volume, or the mounted file.
+    /// The mounted directory or file.
     root: String,
     is_file: bool,
     base_path: String,
@@ -46,9 +47,12 @@ pub(super) async fn files_of(sandbox: &Sandbox) -> Result<Files, Error> {
 
 impl Remote {
     pub(super) fn new(files: Files, index: usize, bind: &Bind) -> Self {
-        let dir = format!("{VOLUME_PATH}/{index}");
-        let base_path = format!("{dir}.json");
-        let root = if bind.is_file { bind.target.clone() } else { dir };
+        let base_path = format!("{VOLUME_PATH}/{index}.json");
+        let root = if bind.is_file && !bind.is_file_in_volume {
+            bind.target.clone()
+        } else {
+            format!("{VOLUME_PATH}/{}", bind.sub_path(index))
+        };
         Self { files, root, is_file: bind.is_file, base_path }
     }
 
@@ -113,42 +117,73 @@ impl Remote {
         let chunks =
             ReaderStream::with_capacity(reader, CHUNK_BYTES).map(Result::unwrap_or_default);
         files.write_archive(&self.root, chunks).await?;
-        let with_copy = |(path, entry): (String, Entry)| {
-            let copy = match &entry {
-                // An archive has whole seconds.
-                Entry::File(file) => Entry::File(Version {
-                    modified: (file.modified.0.max(0), 0),
-                    inode: None,
-                    ..*file
-                }),
-                other => other.clone(),
-            };
-            (path, (entry, copy))
-        };
-        Ok(packing.await.map_err(io::Error::other)??.into_iter().map(with_copy).collect())
+        Ok(packing.await.map_err(io::Error::other)??)
+    }
+
+    /// Gives a directory that the node has created the owner and mode of the local one. Where that
+    /// is not permitted, it stays writable by every user.
+    pub(super) async fn copy_access(
+        &self,
+        owner: String,
+        path: &str,
+        mode: u32,
+    ) -> Result<(), Error> {
+        // Docker Desktop lets every user of the container write.
+        let mode = if cfg!(target_os = "macos") { 0o777 } else { mode };
+        let files = self.files.clone().owner(owner).in_place();
+        match files.make_dir(&self.path(path), Some(mode)).await {
+            Err(error) if error.is_transient() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Copies the contents of a file to `output`, and returns their hash.
+    pub(super) async fn read(
+        &self,
+        path: &str,
+        output: &mut (dyn AsyncWrite + Send + Unpin),
+    ) -> Result<u64, Failure> {
+        let mut reader = self.files.open(&self.path(path), 0, None).await?;
+        let mut hasher = Hasher::new();
+        while let Some(chunk) = reader.next().await? {
+            hasher.update(&chunk);
+            output.write_all(&chunk).await?;
+        }
+        output.flush().await?;
+        Ok(hasher.finish())
     }
 
     /// Copies a file into the one at its path, which a program may have open.
     pub(super) async fn overwrite(&self, local: &Local, path: &str) -> Result<Base, Failure> {
         if self.is_file {
-            match self.write(self.files.clone().owner(local.owner()?), local, path).await {
-                // Only root can give a file away, and only to a user of its namespace.
-                Err(Failure::Remote(error)) if !error.is_transient() => {}
-                result => return result,
+            // Only root can give a file away, to a user of its namespace, or change another's mode.
+            for files in [self.files.clone().owner(local.owner()?), self.files.clone()] {
+                match self.write(files, local, path, true).await {
+                    Err(Failure::Remote(error)) if !error.is_transient() => {}
+                    result => return result,
+                }
             }
         }
-        self.write(self.files.clone(), local, path).await
+        self.write(self.files.clone(), local, path, !self.is_file).await
     }
 
-    async fn write(&self, files: Files, local: &Local, path: &str) -> Result<Base, Failure> {
+    async fn write(
+        &self,
+        files: Files,
+        local: &Local,
+        path: &str,
+        sets_mode: bool,
+    ) -> Result<Base, Failure> {
         let (file, version) = local.open(path)?;
         let mut file = tokio::fs::File::from_std(file);
-        let mut writer = files.in_place().create(&self.path(path), Some(version.mode)).await?;
-        let mut buffer = vec![0; CHUNK_BYTES];
+        let mode = sets_mode.then_some(version.mode);
+        let mut writer = files.in_place().create(&self.path(path), mode).await?;
+        let (mut buffer, mut hasher) = (vec![0; CHUNK_BYTES], Hasher::new());
         while let length @ 1.. = file.read(&mut buffer).await? {
+            hasher.update(&buffer[..length]);
             writer.write(Bytes::copy_from_slice(&buffer[..length])).await?;
         }
-        let copy = entry(&writer.finish().await?);
+        let copy = entry(&writer.finish().await?).map(|copy| copy.with_hash(hasher.finish()));
         Ok(copy.map(|copy| (path.to_owned(), (Entry::File(version), copy))).into_iter().collect())
     }
 
@@ -160,24 +195,24 @@ impl Remote {
         Ok(base)
     }
 
-    /// Returns the entry of the written file.
+    /// Returns what [`Self::base_entry`] will.
     pub(super) async fn save_base(&self, base: &Base) -> Result<Option<Entry>, Error> {
         let text = serde_json::to_vec(base).expect("its keys are strings");
-        Ok(entry(&self.files().write(&self.base_path, text).await?))
+        Ok(entry(&self.files().write(&self.base_path, text).await?).map(Entry::without_inode))
     }
 
-    /// Reads the paths that were written or removed in the container after the base was saved.
-    pub(super) async fn load_journal(&self) -> Result<BTreeSet<String>, Error> {
-        self.read_json(&self.journal_path()).await
+    /// Reads a list of paths from the file beside the base that has this extension.
+    pub(super) async fn load_paths(&self, extension: &str) -> Result<BTreeSet<String>, Error> {
+        self.read_json(&format!("{}.{extension}", self.base_path)).await
     }
 
-    pub(super) async fn save_journal(&self, paths: &BTreeSet<String>) -> Result<(), Error> {
+    pub(super) async fn save_paths(
+        &self,
+        extension: &str,
+        paths: &BTreeSet<String>,
+    ) -> Result<(), Error> {
         let text = serde_json::to_vec(paths).expect("they are strings");
-        self.files().write(&self.journal_path(), text).await.map(drop)
-    }
-
-    fn journal_path(&self) -> String {
-        format!("{}.journal", self.base_path)
+        self.files().write(&format!("{}.{extension}", self.base_path), text).await.map(drop)
     }
 
     async fn read_json<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T, Error> {
@@ -188,8 +223,9 @@ impl Remote {
         }
     }
 
+    /// Identifies the saved base, also after a move of the container.
     pub(super) async fn base_entry(&self) -> Result<Option<Entry>, Error> {
-        self.stat(&self.base_path).await
+        Ok(self.stat(&self.base_path).await?.map(Entry::without_inode))
     }
 
     async fn stat(&self, absolute: &str) -> Result<Option<Entry>, Error> {
@@ -215,7 +251,9 @@ fn entry(info: &v1::FileInfo) -> Option<Entry> {
             size: info.size,
             modified: (info.modified_seconds, info.modified_nanos),
             mode: info.mode & 0o777,
-            inode: None,
+            inode: (info.inode != 0)
+                .then(|| (info.inode, change_time(info.changed_seconds, info.changed_nanos))),
+            hash: None,
         })),
         Type::Symlink | Type::Other | Type::Unspecified => None,
     }

@@ -3,7 +3,10 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use boss_client::sandbox::{self, FileWatch, Files};
-use boss_proto::v1::{FileEvent, file_event::Type};
+use boss_proto::{
+    bind_mounts::FILE_EXTENSION,
+    v1::{FileEvent, file_event::Type},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until, timeout},
@@ -13,6 +16,7 @@ use super::{
     Bind, Changes, VOLUME_PATH,
     mirror::Mirror,
     remote::{files_of, is_supported},
+    trash,
     watcher::Watcher,
 };
 use crate::{
@@ -33,6 +37,9 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES_BEFORE_WARNING: u32 = 3;
 /// The base is saved less often if it is large: once in this time for each entry.
 const SAVE_INTERVAL_PER_ENTRY: Duration = Duration::from_millis(1);
+/// A base up to this size is saved before each reply. With an outdated one, the next task takes a
+/// change to a file that was just copied for a conflict.
+const SMALL_BASE_ENTRIES: usize = 1_000;
 
 /// Asks for a synchronization.
 pub(super) struct Request {
@@ -119,14 +126,19 @@ impl Task<'_> {
                 self.catch_up(waiting.iter().map(|request| request.changes).collect()).await;
                 poll_at = Instant::now() + POLL_INTERVAL;
             }
-            let result = self.synchronize().await;
+            let has_exited = waiting.iter().any(|request| request.changes == Changes::All);
+            let result = self.synchronize(has_exited).await;
             if !waiting.is_empty() {
+                if self.unsaved_entries().is_some_and(|entries| entries <= SMALL_BASE_ENTRIES) {
+                    self.save(true).await;
+                }
                 reply(&mut waiting, &result);
                 requested_at = Instant::now();
             }
             let is_done = self.is_stopped && requested_at.elapsed() >= IDLE_TIMEOUT;
             if is_due {
                 self.save(is_done).await;
+                trash::prune_if_due(self.engine);
             }
             if is_done && is_due {
                 return;
@@ -192,11 +204,12 @@ impl Task<'_> {
         }
         match event.as_ref().filter(|event| event.r#type() != Type::Overflow) {
             Some(event) => {
-                let (index, path) = event.path.split_once('/').unwrap_or_default();
+                let file = event.path.split_once('.').filter(|(_, rest)| *rest == FILE_EXTENSION);
+                let (index, path) = event.path.split_once('/').or(file).unwrap_or_default();
                 let mirror =
                     index.parse().ok().and_then(|index: usize| self.mirrors.get_mut(index));
                 if let Some(mirror) = mirror.filter(|_| is_supported(path)) {
-                    mirror.mark_changed(path.to_owned());
+                    mirror.mark_event(path, event.r#type());
                 }
             }
             None => self.mirrors.iter_mut().for_each(Mirror::mark_all_changed),
@@ -204,7 +217,7 @@ impl Task<'_> {
         event
     }
 
-    async fn synchronize(&mut self) -> Result<()> {
+    async fn synchronize(&mut self, has_exited: bool) -> Result<()> {
         match self.watcher.take_changes() {
             Some(changes) => {
                 changes.into_iter().for_each(|(index, path)| self.mirrors[index].mark_changed(path))
@@ -213,7 +226,7 @@ impl Task<'_> {
         }
         let mut result = Ok(());
         for mirror in &mut self.mirrors {
-            result = result.and(mirror.synchronize().await);
+            result = result.and(mirror.synchronize(has_exited).await);
         }
         let problem = result.as_ref().err().map(ToString::to_string);
         // A single failure is common while a container starts, stops or is removed.
@@ -229,13 +242,15 @@ impl Task<'_> {
         result
     }
 
-    async fn save(&mut self, is_last: bool) {
-        let Some(entries) = self.mirrors.iter().filter_map(Mirror::unsaved_entries).max() else {
-            return;
-        };
+    fn unsaved_entries(&self) -> Option<usize> {
+        self.mirrors.iter().filter_map(Mirror::unsaved_entries).max()
+    }
+
+    async fn save(&mut self, is_urgent: bool) {
+        let Some(entries) = self.unsaved_entries() else { return };
         let interval =
             SAVE_INTERVAL_PER_ENTRY.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
-        if is_last || self.saved_at.elapsed() >= interval {
+        if is_urgent || self.saved_at.elapsed() >= interval {
             for mirror in &mut self.mirrors {
                 // An older base only makes the next task compare more files.
                 let _ = mirror.save().await;

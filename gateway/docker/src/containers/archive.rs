@@ -17,6 +17,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use crate::{
+    binds::{self, Changes},
     container::Container,
     engine::Engine,
     error::{Error, Result},
@@ -45,6 +46,7 @@ impl Target {
         let path = params.get("path").ok_or_else(|| Error::invalid("path cannot be empty"))?;
         let path = format!("/{}", path.trim_start_matches('/'));
         let sandbox = container.scheduled_sandbox(engine).await?;
+        synchronize(engine, container).await;
         let mut files = sandbox.files().user("0");
         let mut info = files.stat(&path).await;
         // Docker copies as root. Where policy forbids that, the container's user does it.
@@ -84,6 +86,11 @@ impl Target {
         response.headers_mut().insert("x-docker-container-path-stat", stat.expect("it is ASCII"));
         response
     }
+}
+
+/// A failure is ignored, because a copy is the way to rescue what cannot be synchronized.
+async fn synchronize(engine: &Engine, container: &Container) {
+    let _ = binds::flush(engine, container, Changes::Reported).await;
 }
 
 pub(super) async fn head(
@@ -138,9 +145,11 @@ pub(super) async fn put(
         pending().await
     };
     tokio::select! {
-        error = failure => Err(error),
-        sent = Box::pin(target.files.write_archive(&target.path, chunks)) => Ok(sent.map(|_| StatusCode::OK)?),
-    }
+        error = failure => return Err(error),
+        sent = Box::pin(target.files.write_archive(&target.path, chunks)) => sent?,
+    };
+    synchronize(&engine, &container).await;
+    Ok(StatusCode::OK)
 }
 
 /// Forwards a tar archive that may be compressed with gzip.

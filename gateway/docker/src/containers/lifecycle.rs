@@ -80,7 +80,11 @@ async fn start_pod(engine: &Engine, container: &Container, session: &Session) ->
     images::require_same_image(engine, container).await?;
     networks::shared::require_owner(engine, container).await?;
     networks::require_free_addresses(engine, container).await?;
-    binds::flush(engine, container, Changes::All).await?;
+    match binds::flush(engine, container, Changes::All).await {
+        // The container keeps those files.
+        Err(error) if error.status == binds::INCOMPLETE => {}
+        result => result?,
+    }
     ports::publish(engine, container).await?;
     let sandbox = container.sandbox(engine);
     if is_outlived_by_sidecar(&container.pod) {

@@ -72,12 +72,14 @@ async fn save_binds(engine: &Engine, container: &Container, force: bool) -> Resu
     }
     let Err(mut error) = binds::flush(engine, container, Changes::All).await else { return Ok(()) };
     // A lost node must not keep it from being removed.
-    if force || error.status != StatusCode::INSUFFICIENT_STORAGE {
+    let is_disk_full = error.status == StatusCode::INSUFFICIENT_STORAGE;
+    if force || !(is_disk_full || error.status == binds::INCOMPLETE) {
         engine.warn_about(container, format_args!("its last changes may be lost: {error}"));
         return Ok(());
     }
+    let remedy = if is_disk_full { "make room" } else { "correct that" };
     error.message += &format!(
-        "; make room and run docker rm {}, or add --force to discard its changes",
+        "; {remedy} and run docker rm {}, or add --force to discard its changes",
         container.name
     );
     Err(error)

@@ -3,10 +3,14 @@
 use std::{
     fs::{self, Permissions},
     io,
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{MetadataExt, PermissionsExt},
+    },
     path::Path,
 };
 
+use boss_guest::root_dir::{Kind, RootDir};
 use rustix::{
     io::Errno,
     mount::{MountFlags, mount},
@@ -38,6 +42,20 @@ pub(super) fn create(
         mount_memory(dir, bytes_max, options)?;
     }
     Ok(())
+}
+
+/// Creates what is missing of `path` in the volume at `dir`, writable by every user. Links cannot
+/// lead out of the volume. Blocks.
+pub fn create_shared_path(dir: &Path, path: &Path, is_file: bool) -> io::Result<()> {
+    let root = RootDir::new(fs::File::open(dir)?.into());
+    let missing: Vec<&Path> =
+        path.ancestors().take_while(|part| root.find(part).is_err()).collect();
+    missing.into_iter().rev().try_for_each(|part| {
+        let kind = if is_file && part == path { Kind::File } else { Kind::Directory };
+        let created = root.find_or_create(part, kind)?;
+        let permissions = Permissions::from_mode(WORLD_WRITABLE);
+        fs::set_permissions(format!("/proc/self/fd/{}", created.as_raw_fd()), permissions)
+    })
 }
 
 /// Applies an fsGroup to the directory, so that new files inherit it.

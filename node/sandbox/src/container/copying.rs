@@ -52,7 +52,12 @@ pub(crate) fn enter_for_copy(
         Some(identity) => identity,
         None => Identity::find(&root_dir()?, &root.user, &container.security)?,
     };
-    Privileges::new(&container.security)?.apply(&identity)?;
+    let mut privileges = Privileges::new(&container.security)?;
+    // Docker copies files with the daemon's privileges. A caller who may name root could name each owner too.
+    if container.has_dockerenv && !user.is_empty() {
+        privileges = privileges.with_file_access();
+    }
+    privileges.apply(&identity)?;
     Ok(missing)
 }
 

@@ -64,6 +64,13 @@ impl Privileges {
         })
     }
 
+    /// Lets root read, write and give away every file, whatever the container has dropped.
+    pub(crate) fn with_file_access(mut self) -> Self {
+        self.capabilities |=
+            CapabilitySet::CHOWN | CapabilitySet::DAC_OVERRIDE | CapabilitySet::FOWNER;
+        self
+    }
+
     /// Also includes the container's named seccomp profile. The process must call
     /// [`Self::install_localhost_profile`] between [`Self::apply`] and `exec`.
     pub(crate) fn for_program(container: &Container) -> io::Result<Self> {

@@ -221,6 +221,7 @@ impl Restorer<'_> {
         let paths = saved.mounts.iter().map(|mount| &*mount.path);
         let paths = std::iter::once(Path::new("/")).chain(paths);
         let mounts = DetachedMounts::clone_from(&template.mount_namespace, paths)?;
+        let all: Vec<_> = (0..).map_while(|index| mounts.get(index)).collect();
         for (index, external) in saved.mounts.iter().enumerate() {
             // The path may be a claim in this pod, whose files must not be replaced.
             if save::is_empty_dir(self.plan, external)
@@ -228,7 +229,7 @@ impl Restorer<'_> {
             {
                 let users = users.map(PrivateUsers::namespace);
                 let volume = Volume { index, mount, users };
-                volume.restore(&self.restore.checkpoint, self.groups, server)?;
+                volume.restore(&self.restore.checkpoint, &all, self.groups, server)?;
             }
         }
         Ok(mounts)

@@ -9,6 +9,7 @@ use std::{
 };
 
 use rustix::{
+    fs::{Stat, fstat, lstat},
     process::{Gid, Uid, fchdir},
     thread::{move_into_link_name_space, set_thread_res_gid, set_thread_res_uid},
 };
@@ -37,10 +38,11 @@ impl Volume<'_> {
 
     /// Extracts the archive, if the checkpoint has one. No container may use the volume.
     /// `groups` are the files for joining the container's cgroups: memory counts toward the cgroup
-    /// of the process that writes it.
+    /// of the process that writes it. `mounts` are all of the container's.
     pub(super) fn restore(
         &self,
         checkpoint: &Checkpoint,
+        mounts: &[&OwnedFd],
         groups: &[File],
         server: &mut Server,
     ) -> io::Result<()> {
@@ -48,9 +50,10 @@ impl Volume<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             opened => opened?,
         };
-        remove_files(format!("/proc/self/fd/{}", self.mount.as_raw_fd()).into())?;
+        let mounted = mounts.iter().map(fstat).collect::<Result<Vec<_>, _>>()?;
+        remove_files(format!("/proc/self/fd/{}", self.mount.as_raw_fd()).into(), &mounted)?;
         let mut tar = tar();
-        tar.args(["--extract", "--same-owner", "--same-permissions"]).stdin(archive);
+        tar.args(["--extract", "--overwrite", "--same-owner", "--same-permissions"]).stdin(archive);
         self.run(tar, groups, server)
     }
 
@@ -82,15 +85,18 @@ fn tar() -> Command {
 }
 
 /// Removes what an init container has written, so that tar cannot follow a symbolic link out of the
-/// volume. Directories stay, because they may be mounted as subPaths.
-fn remove_files(root: PathBuf) -> io::Result<()> {
+/// volume. Directories stay, because they may be mounted as subPaths, and so do the `mounted` files.
+fn remove_files(root: PathBuf, mounted: &[Stat]) -> io::Result<()> {
+    let is_mounted = |file: Stat| {
+        mounted.iter().any(|mount| (mount.st_dev, mount.st_ino) == (file.st_dev, file.st_ino))
+    };
     let mut pending = vec![root];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
                 pending.push(entry.path());
-            } else {
+            } else if !is_mounted(lstat(entry.path())?) {
                 fs::remove_file(entry.path())?;
             }
         }

@@ -7,6 +7,7 @@ use std::{
 
 use boss_node_host::volumes::{Content, Medium};
 use boss_proto::{
+    bind_mounts,
     intent::MountPropagation,
     v1::{Container, VolumeMount},
 };
@@ -91,6 +92,24 @@ pub(super) fn nested(
             .then(|| (outer.source.clone(), path.to_owned(), inner.clone()))
     };
     mounts.iter().enumerate().filter_map(locate).collect()
+}
+
+/// Returns what the volume of Docker's bind mounts needs before it is mounted and filled: the
+/// mounted files, and the mount points in read-only mounts. Each path comes with whether it is a file.
+pub(super) fn bind_mount_paths(mounts: &[Mount], volume: &Path) -> Vec<(PathBuf, bool)> {
+    let is_file = |mount: &Mount| {
+        mount.source == volume
+            && mount.sub_path.extension().is_some_and(|name| name == bind_mounts::FILE_EXTENSION)
+    };
+    let mount_point = |(index, inner): (usize, &Mount)| {
+        let outer =
+            mounts[..index].iter().rfind(|outer| inner.target.starts_with(&outer.target))?;
+        let path = outer.sub_path.join(inner.target.strip_prefix(&outer.target).ok()?);
+        (outer.source == volume && outer.read_only).then(|| (path, is_file(inner)))
+    };
+    let files = mounts.iter().filter(|mount| is_file(mount));
+    let files = files.map(|mount| (mount.sub_path.clone(), true));
+    files.chain(mounts.iter().enumerate().filter_map(mount_point)).collect()
 }
 
 fn sub_path(

@@ -1,24 +1,8 @@
 //! Tests that an interrupted or failed synchronization loses no file.
 
-use std::path::PathBuf;
-
-use boss_chaos_tests::{
-    cluster::{Isolation, Placement, Spec},
-    net, requirements,
-};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::*;
-
-/// Runs a test with synchronized mounts and an empty directory.
-fn test(scenario: impl AsyncFnOnce(&mut Docker, PathBuf) + Send) {
-    Docker::test(async move |docker| {
-        enforce(docker, "baseline").await;
-        let dir = docker.cli.home().join("project");
-        fs::create_dir(&dir).unwrap();
-        scenario(docker, dir).await;
-    });
-}
 
 #[test]
 fn directories_that_return_while_serve_is_stopped_keep_their_files() {
@@ -62,6 +46,13 @@ fn output_that_does_not_fit_fails_the_run_and_keeps_the_input_and_the_container(
         mount_tmpfs(MsFlags::MS_REMOUNT, "size=4m");
         docker.run("rm box").await;
         assert!(read(dir.join("output")).ends_with("\n50000\n") && !dir.join("input").exists());
+
+        mount_tmpfs(MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, "size=4m");
+        let line = format!("run --rm --name box -v {volume} {IMAGE} busybox cp /w/output /w/copy");
+        assert!(docker.fail(&line).await.contains("cannot copy /w/copy"));
+        mount_tmpfs(MsFlags::MS_REMOUNT, "size=4m");
+        docker.run("rm box").await;
+        assert_eq!(read(dir.join("copy")), read(dir.join("output")));
         umount2(&dir, MntFlags::MNT_DETACH).unwrap();
     });
 }
@@ -130,17 +121,7 @@ fn no_route_reports_an_exit_before_the_output_has_arrived() {
 
 #[test]
 fn a_container_keeps_its_mounts_when_it_moves_to_another_node() {
-    if !Docker::is_installed() || !requirements::are_met(&[]) {
-        return;
-    }
-    let placement = Placement::Isolated(Isolation::default());
-    let spec = Spec { servers: 1, nodes: 2, placement, ..Spec::default() };
-    let scenario = async || {
-        let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
-        let docker = &Docker::on(cluster).await;
-        enforce(docker, "baseline").await;
-        let dir = docker.cli.home().join("project");
-        fs::create_dir(&dir).unwrap();
+    test_with_checkpoints(async |docker, dir| {
         fs::write(dir.join("source"), "old").unwrap();
         docker.run(&format!("run -d --name box -v {}:/w {IMAGE} sleep 600", dir.display())).await;
         Bossctl::of(&docker.cluster).succeed(&["move", "box"]).await;
@@ -150,6 +131,28 @@ fn a_container_keeps_its_mounts_when_it_moves_to_another_node() {
         docker.run("restart -t 0 box").await;
         let events = docker.run("events --since 1 --until 0s --format {{.Action}}").await;
         assert!(!events.contains("destroy"), "{events}");
-    };
-    net::in_new_namespaces(async || Box::pin(scenario()).await).unwrap();
+    });
+}
+
+#[test]
+fn changes_that_keep_the_size_and_the_time_of_a_file_arrive() {
+    test(async |docker, dir| {
+        let names = ["watched", "unwatched", "mounted"];
+        names.iter().for_each(|name| fs::write(dir.join(name), "old").unwrap());
+        let mounts = format!("-v {0}:/w -v {0}/mounted:/mounted", dir.display());
+        docker.run(&format!("run -d --name box {mounts} {IMAGE} sleep 600")).await;
+        let rewrite = |path: &str| {
+            format!(
+                "busybox touch -r {path} /time; echo -n new >{path}; busybox touch -r /time {path}"
+            )
+        };
+        exec(docker, &rewrite("/w/watched")).await;
+        exec(docker, "echo -n new >/mounted; busybox touch -d 2001-01-01 /mounted").await;
+        docker.serve.kill();
+        let unseen = ["exec", "box", "--", "sh", "-ec", &rewrite("/w/unwatched")];
+        Bossctl::of(&docker.cluster).succeed(&unseen).await;
+        docker.serve.restart().await;
+        docker.run("stop -t 0 box").await;
+        assert_eq!(names.map(|name| read(dir.join(name))), ["new"; 3]);
+    });
 }
