@@ -108,6 +108,16 @@ impl PodResources {
         Ok(())
     }
 
+    /// Whether the sandbox's image is a snapshot with a provider's own files, such as memory.
+    pub(crate) async fn has_saved_state(
+        &self,
+        runtime: &dyn Runtime,
+        spec: &Spec,
+    ) -> Result<bool, Error> {
+        let Workload::Container(container) = &spec.workload else { return Ok(false) };
+        Ok(Box::pin(self.image(runtime, spec, container)).await?.saved.is_some())
+    }
+
     async fn prepare_phases(
         &self,
         runtime: &dyn Runtime,

@@ -42,7 +42,7 @@ fn is_vm(runtime: &dyn Runtime) -> bool {
 impl Engine {
     pub(super) fn handle_file_request(
         &self,
-        FileRequest { uid, container, response }: FileRequest,
+        FileRequest { uid, container, is_watch, response }: FileRequest,
     ) {
         let Some((pod, desired)) = self.pods.get(&uid).zip(self.desired.get(&uid)) else {
             return drop(response.send(None));
@@ -56,7 +56,8 @@ impl Engine {
             }
             Phase::Halted | Phase::Ended => {
                 let execution = Execution { id, container, restarts: 0, failures_before: 0 };
-                if let Some(task) = self.file_task(pod, desired, execution) {
+                let task = self.file_task(pod, desired, execution);
+                if let Some(task) = task.filter(|task| !(is_watch && is_vm(&*task.runtime))) {
                     self.deps.index.register(&uid, task.spec.keeps_files);
                     self.sandbox_tasks.spawn("stopped files", Box::pin(task.run(response)));
                 }
@@ -89,12 +90,8 @@ impl Engine {
     ) -> Option<Task> {
         let runtime = self.deps.providers.choose(desired).ok()?;
         let is_new = pod.attempt == 0;
-        let is_supported = if is_vm(&*runtime) {
-            // The first start from a snapshot resumes the processes in it.
-            !is_new || snapshots::used_by(desired.spec.as_ref()?).next().is_none()
-        } else {
-            is_new && runtime.description().name() == runtime::container::NAME
-        };
+        let is_supported = is_vm(&*runtime)
+            || (is_new && runtime.description().name() == runtime::container::NAME);
         let node = Node {
             name: self.deps.node.as_str(),
             address: &self.deps.host_ip,
@@ -133,6 +130,11 @@ impl Task {
         if self.cancel.is_cancelled() || response.is_closed() || self.is_for_other_container() {
             return;
         }
+        match Box::pin(self.resumes_snapshot()).await {
+            Ok(false) => {}
+            Ok(true) => return,
+            Err(error) => return drop(response.send(Some(Err(error)))),
+        }
         match self.create_files().await {
             Ok(()) if is_vm(&*self.runtime) => self.serve_from_vm(response).await,
             created => {
@@ -148,6 +150,18 @@ impl Task {
         let kept = self.runtime.inspect(&self.spec.id).ok().filter(|record| record.is_kept);
         kept.and_then(|record| record.spec)
             .is_some_and(|spec| spec.container != self.spec.container)
+    }
+
+    /// Whether the first start of a microVM resumes the processes of a snapshot. A built image is a
+    /// snapshot too, but has only files.
+    async fn resumes_snapshot(&self) -> Result<bool, Error> {
+        let uses_snapshot = self.pod.spec.iter().flat_map(snapshots::used_by).next().is_some();
+        if !(self.is_new && uses_snapshot && is_vm(&*self.runtime)) {
+            return Ok(false);
+        }
+        let spec = self.spec_of(&self.spec.id).await?;
+        let checking = self.resources.has_saved_state(&*self.runtime, &spec);
+        self.cancel.run_until_cancelled(checking).await.ok_or_else(interrupted)?
     }
 
     /// Creates the writable layer of a new container, unless an earlier request has.
@@ -193,16 +207,21 @@ impl Task {
     }
 
     async fn prepare(&self, id: &SandboxId) -> Result<(), Error> {
+        let spec = self.spec_of(id).await?;
+        let preparing = Box::pin(self.resources.prepare(&*self.runtime, &spec));
+        self.cancel.run_until_cancelled(preparing).await.ok_or_else(interrupted)?
+    }
+
+    /// Returns the spec of one of these sandboxes, with its volumes and credentials.
+    async fn spec_of(&self, id: &SandboxId) -> Result<Spec, Error> {
         let Self { pod, sources, runtime, cancel, .. } = self;
-        let interrupted = || failed("the pod was started or deleted meanwhile: try again");
         let mut spec = Spec { id: id.clone(), ..self.spec.clone() };
         let read = cancel.run_until_cancelled(Box::pin(sources.read(pod, &spec, Start::New))).await;
         let inputs = read.ok_or_else(interrupted)?.map_err(failed)?;
         sources.raise_format(pod, runtime.description().name()).map_err(failed)?;
         sources.materialize(pod, &self.serial, inputs, &mut spec).await.map_err(failed)?;
         reduce_to_files(&mut spec);
-        let preparing = Box::pin(self.resources.prepare(&**runtime, &spec));
-        cancel.run_until_cancelled(preparing).await.ok_or_else(interrupted)?
+        Ok(spec)
     }
 
     fn sandbox(&self, attempt: u32) -> Sandbox {
@@ -239,6 +258,10 @@ fn reduce_to_files(spec: &mut Spec) {
 pub(super) async fn discard(runtime: &dyn Runtime, id: &SandboxId) -> Result<(), Error> {
     runtime.stop(id, GRACE_PERIOD).await?;
     runtime.remove(id).await
+}
+
+fn interrupted() -> Error {
+    failed("the pod was started or deleted meanwhile: try again")
 }
 
 fn failed(cause: impl ToString) -> Error {

@@ -28,6 +28,8 @@ pub struct FileRequest {
     pub uid: Uid,
     /// Empty for the default container.
     pub container: String,
+    /// A watch would keep a temporary microVM, and so the pod's lock, while nothing can change.
+    pub is_watch: bool,
     /// Takes the result.
     pub response: FileResponder,
 }
@@ -41,14 +43,19 @@ impl SandboxIndex {
         &self,
         uid: &Uid,
         container: &str,
+        is_watch: bool,
     ) -> Result<Option<FileAccess>, Error> {
         let latest = || self.follow(uid)?.borrow().executions(container).next_back().cloned();
         for _ in 0..RETRIES_MAX {
             let needs_engine = latest().is_none_or(|sandbox| is_stopped_vm(&sandbox));
             let Some(engine) = self.file_requests.get().filter(|_| needs_engine) else { break };
             let (response, received) = oneshot::channel();
-            let request =
-                FileRequest { uid: uid.clone(), container: container.to_owned(), response };
+            let request = FileRequest {
+                uid: uid.clone(),
+                container: container.to_owned(),
+                is_watch,
+                response,
+            };
             let _ = engine.send(request).await;
             match received.await {
                 Ok(Some(result)) => return result.map(Some),

@@ -3,6 +3,7 @@
 
 mod failures;
 mod local;
+mod long;
 mod nested;
 mod random;
 

@@ -124,7 +124,7 @@ async fn capture(
     let container = container.unwrap_or_default();
     let no_files =
         || CallError::Other("the node does not have the container's files: start the pod");
-    let sandbox = index.files(&pod, &container.name).await?.ok_or_else(no_files)?.sandbox;
+    let sandbox = index.files(&pod, &container.name, false).await?.ok_or_else(no_files)?.sandbox;
     if sandbox.id.attempt == SandboxId::FILE_SERVER {
         return Err(CallError::Other("a microVM must be running for a snapshot: start the pod"));
     }

@@ -52,7 +52,7 @@ async fn run(
     output: &Output<Archive>,
 ) -> Result<Totals, SandboxFailure> {
     let index = &call.context.index;
-    let access = call.files(start.target.as_ref()).await?;
+    let access = call.files(start.target.as_ref(), false).await?;
     let access = access.ok_or_else(|| failure(NOT_RUNNING, Error::NoSandbox))?;
     let sandbox = &access.sandbox;
     let _busy = call.wake().await?;

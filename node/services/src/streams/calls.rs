@@ -68,9 +68,10 @@ impl Call<'_> {
     pub(super) async fn files(
         &self,
         target: Option<&ContainerRef>,
+        is_watch: bool,
     ) -> Result<Option<FileAccess>, SandboxFailure> {
         let container = target.map_or("", |target| &target.container);
-        let access = self.context.index.files(&self.uid, container).await;
+        let access = self.context.index.files(&self.uid, container, is_watch).await;
         access.map_err(|error| failure(SANDBOX_ERROR, error))
     }
 

@@ -61,7 +61,7 @@ async fn run(
         _ => OPERATIONS.acquire(&call.uid).await,
     }?;
     let _busy = call.wake().await?;
-    let access = call.files(start.target.as_ref()).await?;
+    let access = call.files(start.target.as_ref(), start.operation() == Operation::Watch).await?;
     let access = access.ok_or_else(|| guest_failure(guest::Error::NotStarted))?;
     let sandbox = &access.sandbox;
     let connection = sandbox.guest().files(request).await.map_err(guest_failure)?;
