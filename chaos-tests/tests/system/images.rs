@@ -8,6 +8,7 @@ mod image_cache;
 mod image_volumes;
 mod indexes;
 pub(crate) mod lazy;
+mod lazy_roots;
 mod lazy_users;
 mod leftovers;
 mod signatures;

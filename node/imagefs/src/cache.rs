@@ -184,9 +184,7 @@ impl Cache {
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<(), Missing> {
-        let metadata = device.metadata().get(offset as usize..).unwrap_or_default();
-        let count = metadata.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&metadata[..count]);
+        crate::erofs::read_metadata(device.metadata(), device.size(), offset, buffer);
         let end = offset + buffer.len() as u64;
         for object in device.objects_from(offset).take_while(|object| object.address < end) {
             let from = object.address.max(offset);

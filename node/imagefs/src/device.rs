@@ -98,9 +98,9 @@ impl Device {
         path: &Path,
         tree: &Tree<'_>,
         salt: &[u8; 32],
-        redirects: bool,
+        options: erofs::Options,
     ) -> io::Result<Self> {
-        let layout = erofs::layout(tree, salt, redirects)?;
+        let layout = erofs::layout(tree, salt, options)?;
         let (mut objects, mut positions, mut chunks) = (Vec::new(), Vec::new(), Vec::new());
         let count = |chunks: &[u8]| ((chunks.len() / CHUNK_BYTES) as u32).to_le_bytes();
         for (position, (id, address, entry)) in (0_u32..).zip(&layout.files) {
@@ -146,6 +146,11 @@ impl Device {
 
     pub(crate) fn id(&self) -> Id {
         Id(field(&self.0, 8))
+    }
+
+    /// The size of the block device, which can map the inodes a second time.
+    pub(crate) fn capacity(&self) -> u64 {
+        self.size() + erofs::mapping_bytes(self.metadata())
     }
 
     /// The size of the image, with all content.

@@ -3,6 +3,10 @@
 //! The image has the superblock and the inodes, then the directories and link targets that do not
 //! fit beside their inodes, then the content of each distinct file. The layout is deterministic, so
 //! inode numbers are the same on every mount.
+//!
+//! overlayfs sets the highest bits of a layer's inode numbers. JavaScript stores them as doubles, in
+//! which numbers that are less than 2,048 apart are then equal. An inode's number is its address, so
+//! the inodes can be mapped a second time after the content, with that distance between them.
 
 use std::{collections::HashMap, io};
 
@@ -10,7 +14,7 @@ use boss_chunks::Entry;
 use rustix::fs::{FileType, major, minor};
 
 use crate::{
-    Id, Tree, invalid, set_field,
+    Id, Tree, field, invalid, set_field,
     tree::{Inode, OPAQUE},
 };
 
@@ -20,6 +24,8 @@ const SUPERBLOCK_AT: usize = 1024;
 const SUPERBLOCK_BYTES: usize = 128;
 /// An inode's number is its offset in these units.
 const SLOT_BYTES: usize = 32;
+/// The distance between the slots in the second mapping.
+const SPACED_SLOT_BYTES: u64 = 2048 * SLOT_BYTES as u64;
 const INODE_BYTES: usize = 64;
 const DIRENT_BYTES: usize = 12;
 const XATTR_HEADER_BYTES: usize = 12;
@@ -37,23 +43,34 @@ const XATTR_PREFIXES: [(u8, &[u8]); 5] = [
     (6, b"security."),
 ];
 
+/// What an image has for overlayfs.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Options {
+    /// The image stands in for merged layers, and each file has its name in the cache.
+    pub(crate) redirects: bool,
+    /// Directories refer to the second mapping of the inodes.
+    pub(crate) spaced_inodes: bool,
+}
+
 /// An image without its files' content.
 pub(crate) struct Layout<'a> {
     pub(crate) id: Id,
+    /// The size without the second mapping.
     pub(crate) size: u64,
     pub(crate) metadata: Vec<u8>,
     /// Each distinct file with its address, in ascending order.
     pub(crate) files: Vec<(Id, u64, &'a Entry)>,
 }
 
-/// Lays out a tree. With `redirects`, each file also tells overlayfs its name in the cache.
+/// Lays out a tree.
 pub(crate) fn layout<'a>(
     tree: &Tree<'a>,
     salt: &[u8; 32],
-    redirects: bool,
+    options: Options,
 ) -> io::Result<Layout<'a>> {
     let (order, links) = tree.walk();
     let mut offsets = vec![0; tree.inodes.len()];
+    let mut numbers = vec![0; tree.inodes.len()];
     let mut placed = Vec::with_capacity(order.len());
     let mut end = SUPERBLOCK_AT + SUPERBLOCK_BYTES;
     let mut body_bytes = 0;
@@ -61,8 +78,8 @@ pub(crate) fn layout<'a>(
         let inode = &tree.inodes[at];
         let has_content = inode.file_type() == FileType::RegularFile && inode.entry.size > 0;
         let content = has_content.then(|| Id::of_file(inode.entry, salt));
-        let xattrs = xattrs(inode, content.filter(|_| redirects), !tree.is_merged)?;
-        let body = body(tree, at, &offsets).len();
+        let xattrs = xattrs(inode, content.filter(|_| options.redirects), !tree.is_merged)?;
+        let body = body(tree, at, &numbers).len();
         let mut bytes = INODE_BYTES + xattrs.len();
         let is_inline = body > 0 && bytes + body < BLOCK;
         if is_inline {
@@ -84,17 +101,38 @@ pub(crate) fn layout<'a>(
     let mut first_blocks = HashMap::with_capacity(order.len());
     let mut files = Vec::new();
     let mut hash = blake3::Hasher::new_keyed(salt);
+    for (at, content, ..) in &placed {
+        let (Some(id), entry) = (*content, tree.inodes[*at].entry) else { continue };
+        first_blocks.entry(id).or_insert_with(|| {
+            let first = blocks;
+            hash.update(&id.0);
+            files.push((id, first.saturating_mul(BLOCK as u64), entry));
+            blocks = blocks.saturating_add(entry.size.div_ceil(BLOCK as u64));
+            first as u32
+        });
+    }
+    let size = (blocks / PADDING_BLOCKS + 2).saturating_mul(PADDING_BLOCKS * BLOCK as u64);
+    // EROFS leaves the bytes before the superblock to other uses.
+    set_field(
+        &mut metadata,
+        0,
+        (if options.spaced_inodes { next_body as u64 } else { 0 }).to_le_bytes(),
+    );
+    let blocks = u32::try_from(size.saturating_add(mapping_bytes(&metadata)) / BLOCK as u64)
+        .map_err(|_| invalid("its files exceed 16 TiB"))?;
+    for (at, _, xattrs, _) in &placed {
+        let slot = (offsets[*at] / SLOT_BYTES) as u64;
+        // The root's number has only 16 bits.
+        let fits = *at != 0 && (INODE_BYTES + xattrs.len()) as u64 <= SPACED_SLOT_BYTES;
+        let spaced = (size + slot * SPACED_SLOT_BYTES) / SLOT_BYTES as u64;
+        numbers[*at] = if options.spaced_inodes && fits { spaced } else { slot };
+    }
+
     for (at, content, xattrs, is_inline) in placed {
         let entry = tree.inodes[at].entry;
-        let body = body(tree, at, &offsets);
+        let body = body(tree, at, &numbers);
         let location = if let Some(id) = content {
-            *first_blocks.entry(id).or_insert_with(|| {
-                let first = blocks;
-                hash.update(&id.0);
-                files.push((id, first.saturating_mul(BLOCK as u64), entry));
-                blocks = blocks.saturating_add(entry.size.div_ceil(BLOCK as u64));
-                first as u32
-            })
+            first_blocks[&id]
         } else if is_inline {
             set_field(&mut metadata, offsets[at] + INODE_BYTES + xattrs.len(), &body);
             0
@@ -120,26 +158,55 @@ pub(crate) fn layout<'a>(
         set_field(inode, 28, entry.gid.to_le_bytes());
         set_field(inode, 32, entry.mtime_seconds.to_le_bytes());
         set_field(inode, 40, entry.mtime_nanos.to_le_bytes());
-        set_field(inode, 44, links[at].to_le_bytes());
+        let is_layer_count =
+            options.redirects && tree.inodes[at].file_type() != FileType::Directory;
+        let links = if is_layer_count { tree.inodes[at].layer_links } else { links[at] };
+        set_field(inode, 44, links.to_le_bytes());
         set_field(inode, INODE_BYTES, xattrs);
     }
 
-    let blocks = u32::try_from((blocks / PADDING_BLOCKS + 2).saturating_mul(PADDING_BLOCKS))
-        .map_err(|_| invalid("its files exceed 16 TiB"))?;
     let id = Id::from_hash(hash.update(&metadata));
     let superblock = &mut metadata[SUPERBLOCK_AT..];
     set_field(superblock, 0, MAGIC.to_le_bytes());
     set_field(superblock, 12, [BLOCK.ilog2() as u8]);
-    set_field(superblock, 14, ((offsets[0] / SLOT_BYTES) as u16).to_le_bytes());
+    set_field(superblock, 14, (numbers[0] as u16).to_le_bytes());
     set_field(superblock, 16, (order.len() as u64).to_le_bytes());
     set_field(superblock, 36, blocks.to_le_bytes());
     // With a distinct UUID, overlayfs keeps a file's inode number when it copies the file up.
     set_field(superblock, 48, id.0);
-    Ok(Layout { id, size: u64::from(blocks) * BLOCK as u64, metadata, files })
+    Ok(Layout { id, size, metadata, files })
+}
+
+/// The length of the beginning of the metadata that is mapped a second time.
+pub(crate) fn mapped_bytes(metadata: &[u8]) -> u64 {
+    u64::from_le_bytes(field(metadata, 0))
+}
+
+/// The length of the second mapping.
+pub(crate) fn mapping_bytes(metadata: &[u8]) -> u64 {
+    mapped_bytes(metadata) / SLOT_BYTES as u64 * SPACED_SLOT_BYTES
+}
+
+/// Reads the metadata of an image whose [`Layout::size`] is `size` into a buffer of zeros.
+pub(crate) fn read_metadata(metadata: &[u8], size: u64, mut address: u64, mut buffer: &mut [u8]) {
+    while !buffer.is_empty() {
+        let (offset, len) = match address.checked_sub(size) {
+            None => (address, size - address),
+            Some(mapped) => {
+                let (slot, within) = (mapped / SPACED_SLOT_BYTES, mapped % SPACED_SLOT_BYTES);
+                (slot * SLOT_BYTES as u64 + within, SPACED_SLOT_BYTES - within)
+            }
+        };
+        let (part, rest) = buffer.split_at_mut(buffer.len().min(len as usize));
+        let source = metadata.get(offset as usize..).unwrap_or_default();
+        let count = source.len().min(part.len());
+        part[..count].copy_from_slice(&source[..count]);
+        (address, buffer) = (address + len, rest);
+    }
 }
 
 /// Returns the entries of a directory, or the target of a link.
-fn body(tree: &Tree<'_>, at: usize, offsets: &[usize]) -> Vec<u8> {
+fn body(tree: &Tree<'_>, at: usize, numbers: &[u64]) -> Vec<u8> {
     let inode = &tree.inodes[at];
     match inode.file_type() {
         FileType::Directory => {}
@@ -161,7 +228,7 @@ fn body(tree: &Tree<'_>, at: usize, offsets: &[usize]) -> Vec<u8> {
         let (block, later) = rest.split_at(fitting.count());
         let mut name_at = block.len() * DIRENT_BYTES;
         for (name, child) in block {
-            body.extend(((offsets[*child] / SLOT_BYTES) as u64).to_le_bytes());
+            body.extend(numbers[*child].to_le_bytes());
             body.extend((name_at as u16).to_le_bytes());
             body.extend([dirent_type(tree.inodes[*child].file_type()), 0]);
             name_at += name.len();

@@ -6,6 +6,7 @@ use std::{
     fs::{self, File},
     io,
     num::NonZeroU64,
+    ops::Range,
     os::fd::AsRawFd,
     path::Path,
 };
@@ -82,11 +83,11 @@ pub(crate) fn probe_erofs(scratch: &Path) -> io::Result<()> {
         let mut root = Entry::default();
         root.mode = libc::S_IFDIR;
         let entries = [root];
-        let layout = erofs::layout(&Tree::new(&entries, "")?, &[0; 32], false)?;
+        let layout = erofs::layout(&Tree::new(&entries, "")?, &[0; 32], erofs::Options::default())?;
         fs::create_dir_all(scratch)?;
         fs::write(&path, &layout.metadata)?;
         File::options().write(true).open(&path)?.set_len(layout.size)?;
-        mount_erofs(&File::open(&path)?, 0, &target)?;
+        mount_erofs(&File::open(&path)?, 0..0, &target)?;
         let root = File::open(&target)?;
         // A `struct file_handle` with room for 128 bytes.
         let (mut handle, mut mount_id) = ([0_u32; 34], 0_i32);
@@ -170,9 +171,9 @@ fn reconfigure(root: &Path, path: &str, device: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts an EROFS image through a loop device, and starts to read its metadata ahead.
+/// Mounts an EROFS image through a loop device, and starts to read the bytes `ahead`.
 #[expect(unsafe_code, reason = "rustix has no wrappers for the ioctls of loop devices")]
-pub(crate) fn mount_erofs(image: &File, metadata_bytes: u64, target: &Path) -> io::Result<()> {
+pub(crate) fn mount_erofs(image: &File, ahead: Range<u64>, target: &Path) -> io::Result<()> {
     let control = File::open(LOOP_CONTROL)?;
     let mut config = [0; 304];
     set_field(&mut config, 0, image.as_raw_fd().to_ne_bytes());
@@ -198,8 +199,8 @@ pub(crate) fn mount_erofs(image: &File, metadata_bytes: u64, target: &Path) -> i
         };
         mount(&path, target, "erofs", MountFlags::RDONLY, "")?;
         // The kernel limits the length of each such request.
-        for offset in (0..metadata_bytes).step_by(1 << 20) {
-            let len = NonZeroU64::new((metadata_bytes - offset).min(1 << 20));
+        for offset in ahead.clone().step_by(1 << 20) {
+            let len = NonZeroU64::new((ahead.end - offset).min(1 << 20));
             let _ = fadvise(&device, offset, len, Advice::WillNeed);
         }
         return Ok(());

@@ -55,7 +55,7 @@ impl Target {
     }
 
     fn size(&self) -> u64 {
-        self.1.as_ref().map_or_else(|| self.0.size(), |object| object.size)
+        self.1.as_ref().map_or_else(|| self.0.capacity(), |object| object.size)
     }
 }
 

@@ -20,7 +20,11 @@ use std::{
 
 use rustix::mount::MountFlags;
 
-use crate::{Cache, Connection, Device, Tree, kernel, lock, server};
+use crate::{
+    Cache, Connection, Device, Tree,
+    erofs::{self, Options},
+    kernel, lock, server,
+};
 
 /// The entries of the state directory: the device files, and a link to the tmpfs.
 pub(crate) const DEVICES: &str = "devices";
@@ -44,6 +48,8 @@ pub struct Session {
     mounts: PathBuf,
     salt: [u8; 32],
     fuse: File,
+    /// False if the file server of an earlier release was adopted.
+    spaced_inodes: bool,
     children: Mutex<Vec<Child>>,
 }
 
@@ -63,17 +69,20 @@ impl Session {
     /// Adopts the running session, or starts one. `secret` keys the names of objects.
     pub fn open(dir: &Path, mounts: &Path, secret: &str) -> io::Result<(Self, Connection)> {
         let dir = &std::path::absolute(dir)?;
-        let session = |fuse| Self {
+        let session = |fuse, spaced_inodes| Self {
             dir: dir.to_owned(),
             mounts: mounts.to_owned(),
             salt: blake3::derive_key("boss.dev image cache 1 object names", secret.as_bytes()),
             fuse,
+            spaced_inodes,
             children: Mutex::default(),
         };
         if Self::is_alive(mounts) {
-            return connect(mounts).map(|(connection, fuse)| (session(fuse), connection));
+            let (connection, fuse) = connect(mounts)?;
+            return Ok((session(fuse, connection.supports_spaced_inodes()), connection));
         }
-        let session = session(File::options().read(true).write(true).open(kernel::FUSE_DEVICE)?);
+        let session =
+            session(File::options().read(true).write(true).open(kernel::FUSE_DEVICE)?, true);
         let started = session.create_mounts().and_then(|()| session.reconnect());
         started.inspect_err(|_| session.close()).map(|connection| (session, connection))
     }
@@ -125,10 +134,12 @@ impl Session {
 
     /// Adds the device of a layer.
     pub fn add_device(&self, name: &str, tree: &Tree<'_>) -> io::Result<Device> {
-        Device::create(&self.dir.join(DEVICES).join(name), tree, &self.salt, false)
+        let options = Options { redirects: false, spaced_inodes: self.spaced_inodes };
+        Device::create(&self.dir.join(DEVICES).join(name), tree, &self.salt, options)
     }
 
-    /// Adds the device of merged layers, which is removed with any of them.
+    /// Adds the device of merged layers, which is removed with any of them. Without `redirects`, it
+    /// is the disk of a microVM.
     pub fn add_merged(
         &self,
         name: &str,
@@ -138,7 +149,8 @@ impl Session {
     ) -> io::Result<Device> {
         let path = self.dir.join(DEVICES).join(name);
         fs::write(path.with_extension(LAYERS), layers.join("\n"))?;
-        Device::create(&path, tree, &self.salt, redirects)
+        let options = Options { redirects, spaced_inodes: redirects && self.spaced_inodes };
+        Device::create(&path, tree, &self.salt, options)
     }
 
     /// Whether the lowest layer of an overlay can redirect its files to the cache.
@@ -174,7 +186,9 @@ impl Session {
         let image = File::open(self.path(device))?;
         // The loop device keeps the file open, and so locked, until no overlay has the layer.
         image.lock_shared()?;
-        let ahead = if reads_ahead { device.metadata().len() as u64 } else { 0 };
+        // Spaced inodes are read at other addresses, and would fill a page each.
+        let metadata = erofs::mapped_bytes(device.metadata())..device.metadata().len() as u64;
+        let ahead = if reads_ahead { metadata } else { 0..0 };
         kernel::mount_erofs(&image, ahead, &self.mounts.join(name)).map(|()| true)
     }
 

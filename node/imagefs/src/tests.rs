@@ -1,7 +1,7 @@
 //! Tests of layouts and the cache. The kernel judges the EROFS format; the system tests run the server.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::{self, File},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
@@ -13,7 +13,7 @@ use libc::{S_IFCHR, S_IFDIR, S_IFLNK, S_IFREG};
 use proptest::{collection::vec, prelude::*};
 use tempfile::TempDir;
 
-use crate::{Cache, Device, Retention, Tree, kernel, tree::OPAQUE};
+use crate::{Cache, Device, Retention, Tree, erofs::Options, kernel, tree::OPAQUE};
 
 const CHUNK_BYTES: usize = 3_000;
 
@@ -30,6 +30,7 @@ struct Fixture {
     dir: TempDir,
     cache: Cache,
     key: Key,
+    options: Options,
     chunks: HashMap<[u8; 32], Vec<u8>>,
 }
 
@@ -38,7 +39,13 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let cache = Cache::new(dir.path());
         cache.invalidate().unwrap();
-        Self { dir, cache, key: Key::for_images(&[]), chunks: HashMap::new() }
+        Self {
+            dir,
+            cache,
+            key: Key::for_images(&[]),
+            options: Options::default(),
+            chunks: HashMap::new(),
+        }
     }
 
     /// A chunk of zeros becomes a hole.
@@ -55,7 +62,9 @@ impl Fixture {
     }
 
     fn device(&self, tree: &Tree<'_>) -> Arc<Device> {
-        Arc::new(Device::create(&self.dir.path().join("device"), tree, &[1; 32], false).unwrap())
+        Arc::new(
+            Device::create(&self.dir.path().join("device"), tree, &[1; 32], self.options).unwrap(),
+        )
     }
 
     fn with_file(&mut self, content: &[u8]) -> Arc<Device> {
@@ -77,11 +86,11 @@ impl Fixture {
         crate::check_support(&self.dir.path().join("probe")).ok()?;
         let device = self.device(tree);
         self.fetch(&device, 0..device.chunk_count());
-        let mut bytes = vec![0; device.size() as usize];
+        let mut bytes = vec![0; device.capacity() as usize];
         self.cache.read_device(&device, 0, &mut bytes).unwrap();
         let (image, root) = (self.dir.path().join("image"), self.dir.path().join("root"));
         fs::write(&image, bytes).unwrap();
-        kernel::mount_erofs(&File::open(image).unwrap(), 0, &root).unwrap();
+        kernel::mount_erofs(&File::open(image).unwrap(), 0..0, &root).unwrap();
         Some(root)
     }
 }
@@ -186,6 +195,27 @@ fn the_kernel_reads_every_attribute_except_a_redirect_of_the_image() {
 }
 
 #[test]
+fn spaced_inode_numbers_are_distinct_as_doubles_with_the_highest_bit_set() {
+    let mut fixture = Fixture::new();
+    fixture.options.spaced_inodes = true;
+    let mut entries = vec![entry("r", S_IFDIR), entry("r/dir", S_IFDIR)];
+    let name = |number: u8| format!("dir/{number:0100}");
+    entries.extend((1..60).map(|number| fixture.file(&format!("r/{}", name(number)), &[number])));
+    entries[2].xattrs = vec![xattr(b"user.long", &[7; 5_000])];
+    let Some(root) = fixture.mount(&Tree::new(&entries, "r").unwrap()) else { return };
+
+    let paths = (1..60).map(name).chain(["", "dir"].map(String::from));
+    let as_double = |path| ((root.join(path).metadata().unwrap().ino() | 1 << 63) as f64).to_bits();
+    assert_eq!(paths.map(as_double).collect::<HashSet<_>>().len(), entries.len());
+    for number in 1..60 {
+        assert_eq!(fs::read(root.join(name(number))).unwrap(), [number]);
+    }
+    let mut buffer = [0; 5_000];
+    rustix::fs::getxattr(root.join(name(1)), "user.long", &mut buffer[..]).unwrap();
+    assert_eq!(buffer, [7; 5_000]);
+}
+
+#[test]
 fn merged_layers_apply_whiteouts_and_opaque_directories() {
     let mut fixture = Fixture::new();
     let mut lower =
@@ -219,8 +249,8 @@ fn an_index_that_describes_no_tree_is_refused() {
         with!(entry("r/huge", S_IFREG), size = u64::MAX),
     ] {
         let entries = [entry("r", S_IFDIR), bad];
-        let layout =
-            Tree::new(&entries, "r").and_then(|tree| crate::erofs::layout(&tree, &[0; 32], true));
+        let layout = Tree::new(&entries, "r")
+            .and_then(|tree| crate::erofs::layout(&tree, &[0; 32], Options::default()));
         assert!(layout.is_err(), "{:?}", entries[1]);
     }
 }

@@ -24,6 +24,8 @@ pub struct Tree<'a> {
 pub(crate) struct Inode<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) parent: usize,
+    /// The link count in its own layer, which overlayfs reports although higher layers hide links.
+    pub(crate) layer_links: u32,
     pub(crate) children: BTreeMap<&'a [u8], usize>,
 }
 
@@ -86,6 +88,7 @@ impl<'a> Tree<'a> {
                 _ => self.push(validated(entry)?, parent),
             };
             by_path.insert(&entry.path, inode);
+            self.inodes[inode].layer_links += 1;
             let added = &self.inodes[inode];
             let is_whiteout =
                 added.file_type() == FileType::CharacterDevice && added.entry.device == 0;
@@ -99,7 +102,7 @@ impl<'a> Tree<'a> {
     }
 
     fn push(&mut self, entry: &'a Entry, parent: usize) -> usize {
-        self.inodes.push(Inode { entry, parent, children: BTreeMap::new() });
+        self.inodes.push(Inode { entry, parent, layer_links: 0, children: BTreeMap::new() });
         self.inodes.len() - 1
     }
 

@@ -231,6 +231,14 @@ pub(crate) async fn check_upgrade(release: &Path) {
     lazy.test.cluster.upgrade_node(2).await;
     lazy.test.wait_for_image("node-3", &lazy.image, true).await;
     lazy.verify("old", "*").await;
+
+    // The file server of the release keeps running, and must be able to serve a new image.
+    let lazy = Lazy::prepare(lazy.test, &format!("rm -r a b; {LAYERS}")).await;
+    let mut spec = lazy.spec(json!({}));
+    spec["nodeName"] = json!("node-3");
+    spec["containers"][0]["imagePullPolicy"] = json!("Always");
+    lazy.create("later", spec).await;
+    assert_eq!(lazy.test.sh("later", INSPECT).await, INSPECTED);
 }
 
 mod long {
