@@ -23,7 +23,7 @@ pub use self::{
     step::Step,
 };
 use self::{
-    operations::{CREATE_MICROVM, Scope},
+    operations::{CREATE_MICROVM, LOG_IN, Scope},
     step::Generator,
     surroundings::image,
     world::World,
@@ -51,6 +51,8 @@ pub enum Plan<'a> {
         without: &'a [String],
         /// Whether most sandboxes are microVMs.
         microvms: bool,
+        /// Whether tenants use their own tokens, and a private image that is loaded lazily.
+        tenants: bool,
     },
     /// The steps of an earlier run. Those that do not apply are skipped.
     Replay(&'a [Step]),
@@ -128,7 +130,11 @@ pub fn run(plan: Plan<'_>, report: &Path) -> io::Result<Outcome> {
 async fn run_steps(world: &mut World, plan: Plan<'_>, done: &mut Vec<Step>) -> Result<(), Fault> {
     let last_steps = match plan {
         Plan::Replay(steps) => steps.to_vec(),
-        Plan::Random { seed, steps, without, .. } => {
+        Plan::Random { seed, steps, without, tenants, .. } => {
+            if tenants {
+                let step = format!("{LOG_IN}:0:0").parse().expect("the operation exists");
+                run_step(world, step, done).await?;
+            }
             let mut generator = Generator::new(seed, without);
             while let Some(step) = generator.next(&world.model).filter(|_| done.len() < steps) {
                 run_step(world, step, done).await?;

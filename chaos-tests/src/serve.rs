@@ -23,7 +23,11 @@ pub struct Serve {
 impl Serve {
     /// Starts `bossctl serve` as the cluster's administrator, with additional arguments.
     pub async fn start(cluster: &Cluster, args: &[&str]) -> Self {
-        let bossctl = Bossctl::of(cluster);
+        Self::start_with(Bossctl::of(cluster), args).await
+    }
+
+    /// Like [`Self::start`], with the context file of this client.
+    pub async fn start_with(bossctl: Bossctl, args: &[&str]) -> Self {
         let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
         let (running, variables) = launch(&bossctl, "127.0.0.1:0", &args).await;
         Self { bossctl, args, running, variables }

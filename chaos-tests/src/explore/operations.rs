@@ -33,6 +33,7 @@ mod image_sources;
 mod images;
 mod kills;
 mod limits;
+pub(super) mod logins;
 mod machines;
 mod memory;
 mod moves;
@@ -51,6 +52,8 @@ mod volumes;
 
 /// The name of the operation that needs nodes with microVMs.
 pub(super) const CREATE_MICROVM: &str = "create-microvm";
+/// The name of the operation with which the runs as tenants begin.
+pub(super) const LOG_IN: &str = "log-in";
 
 /// All operations.
 pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
@@ -69,6 +72,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Operation> {
         images::OPERATIONS,
         kills::OPERATIONS,
         limits::OPERATIONS,
+        logins::OPERATIONS,
         machines::OPERATIONS,
         memory::OPERATIONS,
         moves::OPERATIONS,

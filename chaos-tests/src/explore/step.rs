@@ -76,7 +76,8 @@ pub(super) struct Generator {
 impl Generator {
     pub(super) fn new(seed: u64, excluded: &[String]) -> Self {
         let mut random = Random(seed);
-        let mut operations: Vec<_> = operations::all().collect();
+        let mut operations: Vec<_> =
+            operations::all().filter(|operation| operation.name != operations::LOG_IN).collect();
         operations.retain(|operation| random.below(2) == 0 || operation.is_essential);
         operations.retain(|operation| !excluded.iter().any(|name| name == operation.name));
         Self { random, operations, slot: 0 }

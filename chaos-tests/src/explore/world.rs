@@ -57,6 +57,10 @@ pub(super) struct World {
     /// The `bossctl serve` of each tenant that has used Docker's or E2B's API.
     serves: BTreeMap<&'static str, Serve>,
     pub(super) reverse_forwards: BTreeMap<&'static str, super::operations::reverse::Forward>,
+    /// The image of the tenants' sandboxes.
+    pub(super) image: String,
+    /// The clients of the tenants that have logged in. The others act as the administrator.
+    pub(super) logins: BTreeMap<&'static str, Bossctl>,
     pub(super) bossctl: Bossctl,
     tasks: Tasks,
     pub(super) bucket: Bucket,
@@ -107,6 +111,8 @@ impl World {
             tokens: 0,
             serves: BTreeMap::new(),
             reverse_forwards: BTreeMap::new(),
+            image: image::NAME.to_owned(),
+            logins: BTreeMap::new(),
             bossctl: Bossctl::of(&cluster),
             tasks,
             bucket,
@@ -180,7 +186,10 @@ impl World {
             if namespace.is_empty() { line.to_owned() } else { format!("-n {namespace} {line}") };
         let redirect = input.map(|input| format!(" <<<'{input}'")).unwrap_or_default();
         self.commands.push(format!("bossctl {line}{redirect}"));
-        self.bossctl.start(&line.split(' ').collect::<Vec<_>>(), input)
+        self.logins
+            .get(namespace)
+            .unwrap_or(&self.bossctl)
+            .start(&line.split(' ').collect::<Vec<_>>(), input)
     }
 
     /// Runs `bossctl`, which may fail.
@@ -224,7 +233,10 @@ impl World {
         self.commands.push(format!("docker {line}"));
         let cli =
             docker::client(&self.cluster, &self.serves[tenant(slot)], Docker::path("bin/docker"));
-        let output = self.finish(cli.start(&line.split(' ').collect::<Vec<_>>(), None)).await?;
+        let config = (self.logins.get(tenant(slot)))
+            .map(|login| format!("--config={}/.docker", login.home().display()));
+        let args: Vec<_> = config.as_deref().into_iter().chain(line.split(' ')).collect();
+        let output = self.finish(cli.start(&args, None)).await?;
         self.explain(tenant(slot), output, &[])
     }
 
@@ -253,7 +265,13 @@ impl World {
     async fn serve(&mut self, slot: usize) {
         let tenant = tenant(slot);
         if !self.serves.contains_key(tenant) {
-            self.serves.insert(tenant, Serve::start(&self.cluster, &["-n", tenant]).await);
+            let bossctl = if self.logins.contains_key(tenant) {
+                super::operations::logins::create_client(self, tenant)
+                    .expect("the run directory is writable")
+            } else {
+                Bossctl::of(&self.cluster)
+            };
+            self.serves.insert(tenant, Serve::start_with(bossctl, &["-n", tenant]).await);
         }
         self.note(format!("with the variables of: bossctl -n {tenant} serve"));
     }

@@ -19,8 +19,10 @@ fn run_seeds(seeds: &[u64]) {
     }
     for &seed in seeds {
         let report = run_dir::root().join("reports").join(format!("explore-seed-{seed}"));
-        let outcome =
-            explore::run(Plan::Random { seed, steps: 10, without: &[], microvms: false }, &report);
+        let outcome = explore::run(
+            Plan::Random { seed, steps: 10, without: &[], microvms: false, tenants: false },
+            &report,
+        );
         let outcome = outcome.expect("the cluster starts");
         assert!(outcome.fault.is_none(), "{}# logs: {}", outcome.script(), report.display());
     }

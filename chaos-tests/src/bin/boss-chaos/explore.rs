@@ -23,8 +23,11 @@ pub(crate) struct Explore {
     /// Make most sandboxes microVMs
     #[arg(long)]
     microvms: bool,
+    /// Use the tenants' own tokens, and a private image that is loaded lazily
+    #[arg(long)]
+    tenants: bool,
     /// Run these steps once, instead of random ones
-    #[arg(long, value_delimiter = ',', value_name = "STEP", conflicts_with_all = ["minutes", "seed", "steps", "without", "microvms"])]
+    #[arg(long, value_delimiter = ',', value_name = "STEP", conflicts_with_all = ["minutes", "seed", "steps", "without", "microvms", "tenants"])]
     replay: Vec<Step>,
     /// Maximum number of runs to shrink each new fault, after the exploration
     #[arg(long, default_value_t = 30, value_name = "RUNS")]
@@ -60,6 +63,7 @@ pub(crate) fn run(args: &Explore) -> Result<bool, String> {
                     steps: args.steps,
                     without: &args.without,
                     microvms: args.microvms,
+                    tenants: args.tenants,
                 },
                 format!("seed-{seed}"),
             )

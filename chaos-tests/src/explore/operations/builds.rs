@@ -7,7 +7,6 @@ use crate::explore::{
     checks::PROBE,
     model::{Model, ROOT, Sandbox, tenant},
     step::Step,
-    surroundings::image,
     world::{World, object},
 };
 
@@ -22,7 +21,7 @@ async fn build(world: &mut World, step: Step) -> Done {
     let tenant = tenant(step.slot);
     let token = world.token();
     let path = format!("{ROOT}/built");
-    let dockerfile = format!("FROM {}\nRUN {PROBE} write {path} {token} 300", image::NAME);
+    let dockerfile = format!("FROM {}\nRUN {PROBE} write {path} {token} 300", world.image);
     let command = world.spawn(tenant, "build -q -t built -", Some(&dockerfile));
     let output = world.finish(command).await?;
     if world.explain(tenant, output, &[])?.is_none() {

@@ -31,14 +31,17 @@ pub(super) fn name_of(slot: usize) -> String {
 /// The spec of a pod that runs the image's counter.
 pub(super) fn pod_spec(image: &str) -> Value {
     let resources = json!({ "requests": { "memory": "16Mi" }, "limits": { "memory": "512Mi" } });
-    let container = json!({ "name": "main", "image": image, "imagePullPolicy": "Never", "init": true, "resources": resources });
-    json!({ "restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": [container] })
+    let container = json!({ "name": "main", "image": image, "imagePullPolicy": "IfNotPresent", "init": true, "resources": resources });
+    json!({
+        "restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": [container],
+        "imagePullSecrets": [{ "name": crate::data_images::PULL_SECRET }],
+    })
 }
 
 async fn create(world: &mut World, step: Step) -> Done {
     let tenant = tenant(step.slot);
     let mut sandbox = Sandbox { name: name_of(step.slot), ..Sandbox::default() };
-    let mut pod = object("Pod", &sandbox.name, json!({ "spec": pod_spec(image::NAME) }));
+    let mut pod = object("Pod", &sandbox.name, json!({ "spec": pod_spec(&world.image) }));
     sandbox.is_microvm = step.operation.name == CREATE_MICROVM;
     if sandbox.is_microvm {
         pod["spec"]["sandboxClass"] = "microvm".into();
@@ -138,11 +141,11 @@ pub(super) async fn adopt(world: &mut World, slot: usize, sandbox: Sandbox) -> D
 async fn docker_run(world: &mut World, step: Step) -> Done {
     let name = name_of(step.slot);
     // A namespace has the images that it has pulled.
-    if world.docker(step.slot, &format!("pull {}", image::NAME)).await?.is_none() {
+    if world.docker(step.slot, &format!("pull {}", world.image)).await?.is_none() {
         return Ok(());
     }
     let line =
-        format!("run -d --init --stop-timeout 0 --name {name} --tmpfs {TMPFS} {}", image::NAME);
+        format!("run -d --init --stop-timeout 0 --name {name} --tmpfs {TMPFS} {}", world.image);
     if world.docker(step.slot, &line).await?.is_none() {
         return world.docker(step.slot, &format!("rm -f {name}")).await.map(drop);
     }
@@ -151,6 +154,7 @@ async fn docker_run(world: &mut World, step: Step) -> Done {
 }
 
 async fn e2b_create(world: &mut World, step: Step) -> Done {
+    // The request cannot have a login for a private image.
     // Equal requests would start warm sandboxes, which the model does not have.
     let memory = 256 + world.commands.len();
     let request = json!({ "templateID": image::NAME, "timeout": 3600, "memoryMB": memory });
@@ -162,7 +166,7 @@ async fn e2b_create(world: &mut World, step: Step) -> Done {
 }
 
 async fn run_once(world: &mut World, step: Step) -> Done {
-    let line = format!("run --rm --pull never --stop-timeout 0 {} {PROBE} report", image::NAME);
+    let line = format!("run --rm --pull missing --stop-timeout 0 {} {PROBE} report", world.image);
     match world.attempt(tenant(step.slot), &line, &[]).await? {
         Some(output) if !output.contains("\"files\"") => {
             Err(Guarantee::DoesWhatItSays

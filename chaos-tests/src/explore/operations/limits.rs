@@ -65,10 +65,14 @@ async fn reach_storage_quota(world: &mut World, step: Step) -> Done {
     set_quota(world, tenant(step.slot), hard).await
 }
 
+/// Applies a ResourceQuota as the administrator.
+pub(super) async fn apply_quota(world: &mut World, tenant: &str, name: &str, hard: Value) -> Done {
+    let quota = json!({ "metadata": { "namespace": tenant }, "spec": { "hard": hard } });
+    world.apply("", object("ResourceQuota", name, quota)).await.map(drop)
+}
+
 async fn set_quota(world: &mut World, tenant: &'static str, hard: Value) -> Done {
-    world
-        .apply(tenant, object("ResourceQuota", "limit", json!({ "spec": { "hard": hard } })))
-        .await?;
+    apply_quota(world, tenant, "limit", hard).await?;
     world.model.quotas.insert(tenant);
     Ok(())
 }
@@ -109,7 +113,7 @@ async fn throttle(world: &mut World, step: Step) -> Done {
 pub(super) async fn lift(world: &mut World, _: Step) -> Done {
     for tenant in TENANTS {
         if world.get::<v1::ResourceQuota>(tenant, "limit").await.is_some() {
-            world.must(tenant, "delete resourcequota limit").await?;
+            world.must("", &format!("-n {tenant} delete resourcequota limit")).await?;
         }
         let mutates = world.get::<v1::MutatingWebhookConfiguration>("", tenant).await.is_some();
         let denies = world.get::<v1::ValidatingWebhookConfiguration>("", tenant).await.is_some();

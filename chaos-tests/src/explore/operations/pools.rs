@@ -6,7 +6,6 @@ use super::{Done, Operation, create};
 use crate::explore::{
     model::{Model, Sandbox, tenant},
     step::Step,
-    surroundings::image,
     world::{World, object},
 };
 
@@ -14,7 +13,7 @@ pub(super) const OPERATIONS: &[Operation] = &[operation!("claim", Model::is_free
 
 async fn claim(world: &mut World, step: Step) -> Done {
     let tenant = tenant(step.slot);
-    let spec = json!({ "buffer": 1, "template": { "spec": create::pod_spec(image::NAME) } });
+    let spec = json!({ "buffer": 1, "template": { "spec": create::pod_spec(&world.image) } });
     if !world.apply(tenant, object("SandboxPool", "warm", json!({ "spec": spec }))).await? {
         return Ok(());
     }

@@ -1,16 +1,11 @@
 //! Compares `bossctl usage` with what quotas count, and `bossctl df` with the nodes' disks.
 
 use boss_proto::{quantity::Bytes, v1};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{Done, Operation};
 use crate::explore::{
-    checks,
-    fault::Guarantee,
-    model::TENANTS,
-    step::Step,
-    surroundings::hosts::Host,
-    world::{World, object},
+    checks, fault::Guarantee, model::TENANTS, step::Step, surroundings::hosts::Host, world::World,
 };
 
 pub(super) const OPERATIONS: &[Operation] =
@@ -32,11 +27,9 @@ const QUOTAS: [(&str, &str); 5] = [
 async fn check(world: &mut World, _: Step) -> Done {
     for tenant in TENANTS {
         let hard = Value::from_iter(QUOTAS.map(|(quota, _)| (quota, "1Ti")));
-        world
-            .apply(tenant, object("ResourceQuota", "meter", json!({ "spec": { "hard": hard } })))
-            .await?;
+        super::limits::apply_quota(world, tenant, "meter", hard).await?;
         checks::eventually(async || compare_with_quota(world, tenant).await).await?;
-        world.must(tenant, "delete resourcequota meter").await?;
+        world.must("", &format!("-n {tenant} delete resourcequota meter")).await?;
     }
     for (index, host) in world.hosts.iter().enumerate() {
         checks::eventually(async || compare_with_disk(world, index, host).await).await?;
