@@ -108,7 +108,8 @@ fn packages_layer(dir: &Path) -> Layer {
         .arg(format!("--files-from={}", list.display()))
         .output()
         .unwrap();
-    assert!(tar.status.success(), "{}", String::from_utf8_lossy(&tar.stderr));
+    // 1 means that a file has changed meanwhile, as /tmp and /sys do. Both sides unpack the same archive.
+    assert!(matches!(tar.status.code(), Some(0 | 1)), "{}", String::from_utf8_lossy(&tar.stderr));
     Layer::from_tar(tar.stdout)
 }
 
