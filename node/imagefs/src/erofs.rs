@@ -112,20 +112,22 @@ pub(crate) fn layout<'a>(
         });
     }
     let size = (blocks / PADDING_BLOCKS + 2).saturating_mul(PADDING_BLOCKS * BLOCK as u64);
-    // EROFS leaves the bytes before the superblock to other uses.
-    set_field(
-        &mut metadata,
-        0,
-        (if options.spaced_inodes { next_body as u64 } else { 0 }).to_le_bytes(),
-    );
+    let spaced =
+        |slot: usize| size.saturating_add(slot as u64 * SPACED_SLOT_BYTES) / SLOT_BYTES as u64;
+    // Kernels without redirects may keep only 32 bits of an inode number in a file handle.
+    let is_spaced = options.spaced_inodes
+        && (options.redirects || u32::try_from(spaced(end / SLOT_BYTES)).is_ok());
+    if is_spaced {
+        // EROFS leaves the bytes before the superblock to other uses.
+        set_field(&mut metadata, 0, (next_body as u64).to_le_bytes());
+    }
     let blocks = u32::try_from(size.saturating_add(mapping_bytes(&metadata)) / BLOCK as u64)
         .map_err(|_| invalid("its files exceed 16 TiB"))?;
     for (at, _, xattrs, _) in &placed {
-        let slot = (offsets[*at] / SLOT_BYTES) as u64;
+        let slot = offsets[*at] / SLOT_BYTES;
         // The root's number has only 16 bits.
         let fits = *at != 0 && (INODE_BYTES + xattrs.len()) as u64 <= SPACED_SLOT_BYTES;
-        let spaced = (size + slot * SPACED_SLOT_BYTES) / SLOT_BYTES as u64;
-        numbers[*at] = if options.spaced_inodes && fits { spaced } else { slot };
+        numbers[*at] = if is_spaced && fits { spaced(slot) } else { slot as u64 };
     }
 
     for (at, content, xattrs, is_inline) in placed {

@@ -216,6 +216,17 @@ fn spaced_inode_numbers_are_distinct_as_doubles_with_the_highest_bit_set() {
 }
 
 #[test]
+fn inodes_are_spaced_beyond_32_bits_only_for_kernels_with_redirects() {
+    let entries = [entry("r", S_IFDIR), with!(entry("r/large", S_IFREG), size = 128 << 30)];
+    let tree = Tree::new(&entries, "r").unwrap();
+    for redirects in [false, true] {
+        let options = Options { redirects, spaced_inodes: true };
+        let layout = crate::erofs::layout(&tree, &[0; 32], options).unwrap();
+        assert_eq!(crate::erofs::mapped_bytes(&layout.metadata) > 0, redirects);
+    }
+}
+
+#[test]
 fn merged_layers_apply_whiteouts_and_opaque_directories() {
     let mut fixture = Fixture::new();
     let mut lower =
