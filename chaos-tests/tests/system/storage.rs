@@ -46,7 +46,10 @@ impl SmallDisk {
         fs::write(&filler, "").unwrap();
         let disk = nix::sys::statvfs::statvfs(&self.0).unwrap();
         let length = (disk.blocks_available() * disk.fragment_size()).saturating_sub(bytes);
-        fs::write(filler, vec![1; usize::try_from(length).unwrap()]).unwrap();
+        // The agent may write meanwhile.
+        if let Err(error) = fs::write(filler, vec![1; usize::try_from(length).unwrap()]) {
+            assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+        }
     }
 }
 
