@@ -42,7 +42,8 @@ mod long {
         test.succeed("annotate namespace default boss.dev/warm-images=1").await;
         let popular = test.push("popular:1", "popular").await;
         let rare = test.push("rare:1", "rare").await;
-        for image in [&popular, &popular, &popular, &popular, &rare] {
+        // The counting begins up to a second after the annotation, so the first pods may be missed.
+        for image in [&popular, &rare, &popular, &popular, &popular] {
             test.apply(&pod_with_volume("brief", image, "IfNotPresent", "")).await;
             assert_eq!(node_of(&test, "brief").await, "node-1");
             test.succeed("delete pod brief").await;
