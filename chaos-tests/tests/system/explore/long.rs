@@ -131,3 +131,12 @@ fn a_new_injector_does_not_change_a_fork_with_memory() {
 fn containers_that_share_a_network_keep_its_address() {
     replay("shared-network", "docker-share-network:0:0,docker-share-network:1:1");
 }
+
+#[test]
+fn tenants_create_build_and_move_on_a_private_image_that_is_loaded_lazily() {
+    replay(
+        "tenants",
+        "log-in:0:0,create:0:1,docker-run:1:0,build:3:0,docker-bind:0:0,move:0:0,\
+         hibernate-to-bucket:0:0,check-usage:0:0,audit:0:0",
+    );
+}
