@@ -175,6 +175,11 @@ impl World {
         self.model.sandboxes[&slot].name.clone()
     }
 
+    /// The client that runs the commands in a namespace.
+    pub(super) fn client(&self, namespace: &str) -> &Bossctl {
+        self.logins.get(namespace).unwrap_or(&self.bossctl)
+    }
+
     /// Starts `bossctl` with the words of a line, in a namespace unless that is empty.
     pub(super) fn spawn(
         &mut self,
@@ -186,10 +191,7 @@ impl World {
             if namespace.is_empty() { line.to_owned() } else { format!("-n {namespace} {line}") };
         let redirect = input.map(|input| format!(" <<<'{input}'")).unwrap_or_default();
         self.commands.push(format!("bossctl {line}{redirect}"));
-        self.logins
-            .get(namespace)
-            .unwrap_or(&self.bossctl)
-            .start(&line.split(' ').collect::<Vec<_>>(), input)
+        self.client(namespace).start(&line.split(' ').collect::<Vec<_>>(), input)
     }
 
     /// Runs `bossctl`, which may fail.

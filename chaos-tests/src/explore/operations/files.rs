@@ -46,7 +46,8 @@ async fn copy(world: &mut World, step: Step) -> Done {
     if world.attempt(tenant(step.slot), &line, &[]).await?.is_none() {
         return Ok(());
     }
-    let content = fs::read(world.bossctl.home().join("copied")).unwrap_or_default();
+    let content =
+        fs::read(world.client(tenant(step.slot)).home().join("copied")).unwrap_or_default();
     if content.starts_with(token.as_bytes()) {
         return Ok(());
     }

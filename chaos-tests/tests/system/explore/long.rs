@@ -137,6 +137,6 @@ fn tenants_create_build_and_move_on_a_private_image_that_is_loaded_lazily() {
     replay(
         "tenants",
         "log-in:0:0,create:0:1,docker-run:1:0,build:3:0,docker-bind:0:0,move:0:0,\
-         hibernate-to-bucket:0:0,check-usage:0:0,audit:0:0",
+         write:0:1,stop:0:0,copy-from-stopped:0:0,start:0:0,hibernate-to-bucket:0:0,check-usage:0:0,audit:0:0",
     );
 }
