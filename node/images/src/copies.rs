@@ -1,17 +1,63 @@
-//! Copies the image of a sandbox that has come from another node, when its registry no longer
-//! serves it. Another node's word does not prove a digest, so a copy gets no name that a pod can use
-//! and grants no access: only a sandbox whose files are on top of that digest finds it.
+//! Gets the image of a sandbox that has come from another node, when its registry no longer serves
+//! it: from its index, or from a node. Another node's word does not prove a digest, so a copy gets no
+//! name that a pod can use and grants no access: only a sandbox that has run on that digest finds it.
 
 use std::collections::BTreeSet;
 
 use boss_proto::{image::copy_name, v1};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Error, ImageGuard, Images, Peers, Reference, check_architecture,
+    Digest, Error, ImageConfig, ImageGuard, Images, Peers, Reference, check_architecture,
     index::{Access, Record, Source},
+    indexed::{FirstUse, Subject},
 };
 
+/// What a node needs beside the index of a pulled image, to load it without its registry.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PulledImage {
+    is_private: bool,
+    config: ImageConfig,
+}
+
 impl Images {
+    /// Describes an image for [`Self::load_copy`], if it has come from a registry.
+    #[must_use]
+    pub fn describe_pulled(&self, digest: &Digest) -> Option<PulledImage> {
+        let index = self.index();
+        let record = index.get(digest).filter(|record| record.source == Source::Registry)?;
+        let is_private = match &record.lazy {
+            Some(Subject::Pulled { is_private, .. }) => *is_private,
+            _ => record.access != Access::Public,
+        };
+        Some(PulledImage { is_private, config: record.config.clone() })
+    }
+
+    /// Loads the image with this name and digest lazily, if it has an index.
+    pub async fn load_copy(&self, name: &Reference, image: PulledImage) -> Option<ImageGuard> {
+        let PulledImage { is_private, config } = image;
+        let subject = Subject::Pulled { name: name.to_string(), is_private };
+        let layers = self.remote(&subject).layers().await.ok()?;
+        let record = Record {
+            digest: name.digest()?.clone(),
+            names: [copy_name(name)].into(),
+            config,
+            layers: layers.into_iter().map(|layer| layer.name).collect(),
+            size_bytes: 0,
+            last_used_s: self.now_s(),
+            access: access_to_copy(is_private),
+            source: Source::Registry,
+            verified: BTreeSet::new(),
+            snapshot: None,
+            lazy: None,
+        };
+        match self.load_from_index(&subject, &record, false).await {
+            FirstUse::Loaded(guard) => Some(*guard),
+            FirstUse::Whole(_) => None,
+        }
+    }
+
     /// Describes the image with this name and digest for another node.
     pub(crate) async fn describe_for_copy(
         &self,
@@ -58,11 +104,15 @@ impl Images {
         }
         let record = Record {
             names: [copy_name(name)].into(),
-            access: if is_private { Access::Logins(BTreeSet::new()) } else { Access::Public },
+            access: access_to_copy(is_private),
             source: Source::Registry,
             ..self.new_record(digest.clone(), &content, &blobs)?
         };
         self.put(record).await?;
         self.hold(digest).ok_or_else(not_found)
     }
+}
+
+fn access_to_copy(is_private: bool) -> Access {
+    if is_private { Access::Logins(BTreeSet::new()) } else { Access::Public }
 }

@@ -65,6 +65,7 @@ pub use boss_proto::image::{Credentials, Digest, Reference};
 
 pub use self::{
     capture::{Capture, Origin},
+    copies::PulledImage,
     digest::compute as snapshot_digest,
     error::Error,
     indexed::{ClusterDeps, Copies, Originals},

@@ -61,7 +61,8 @@ async fn an_index_that_a_pod_reads_is_not_reclaimed_and_moves_in_a_drain() {
 mod long {
     use std::time::Duration;
 
-    use boss_chaos_tests::bucket::Bucket;
+    use boss_chaos_tests::{bucket::Bucket, criu, moves, vms};
+    use bossctl_bootstrap::dev::shell_image;
 
     use super::*;
 
@@ -157,6 +158,50 @@ mod long {
         test.cluster.upgrade_node(1).await;
         test.wait_for_image("node-2", &data.name, true).await;
         test.assert_reads("reader", &data, 5).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_sandbox_in_the_bucket_wakes_without_its_node_and_its_login() {
+        let Some(criu) = criu::program().filter(|_| requirements::is_root()) else { return };
+        let Some(bucket) = Bucket::start().await else { return };
+        let cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
+        bucket.configure(&cluster, "");
+        moves::configure_criu(&cluster, &criu);
+        let mut test = Fixture::bring_up(cluster, RegistryAuth::Password, "").await;
+        moves::wait_for_hibernation(&test.cluster, 2).await;
+        let (data, dir) = (push_with_login(&test).await, test.registry.dir());
+        fs::write(dir.join("shell.tar"), shell_image::build().unwrap()).unwrap();
+        vms::run_script(dir, "tar -xOf shell.tar layer.tar >root.tar", &[]).await;
+        let source = format!("tarball:{0}/root.tar:{0}/layer.tar", dir.display());
+        let image = test.registry.push(&source, "task:1").await.unwrap();
+        test.succeed(&format!("image prepare {image} {} --node node-1", data.name)).await;
+
+        let mut pod = data_images::reader("reader", "", &data.name, &image, &["sleep", "600"]);
+        pod["spec"]["containers"][0]["imagePullPolicy"] = "IfNotPresent".into();
+        test.succeed("cordon node-2").await;
+        test.apply(&pod.to_string()).await;
+        test.assert_reads("reader", &data, 0).await;
+        test.succeed("suspend --hibernate --bucket reader").await;
+        let is_uploaded = async || {
+            let indexes = test.succeed("get imageindexes -o yaml").await;
+            let node = test.succeed("get pod reader -o jsonpath={.spec.nodeName}").await;
+            let count = indexes.matches("inBucket: true").count();
+            wait::holds(count == 2 && node.trim().is_empty(), indexes + &node)
+        };
+        test.cluster.wait("the pod and its images are in the bucket", is_uploaded).await;
+        test.cluster.kill_node(0);
+        for line in ["delete node node-1", "delete secret registry-login", "uncordon node-2"] {
+            test.succeed(line).await;
+        }
+        test.succeed("resume reader").await;
+        test.assert_reads("reader", &data, 4).await;
+        assert!(test.sh("reader", "cat /5/file").await == data.files[5]);
+
+        let mut other =
+            data_images::reader("other", "node-2", &data.name, "localhost/shell", &["sh"]);
+        other["spec"]["imagePullSecrets"] = Value::Null;
+        test.apply(&other.to_string()).await;
+        test.wait_for_output("get pod other -o yaml", "refuses access").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

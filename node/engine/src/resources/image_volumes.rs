@@ -116,7 +116,9 @@ impl PodResources {
             let fetched = self.snapshot(store, spec, request).await;
             return fetched.map_err(|error| pull_failure_reason(&error));
         }
-        self.pull(spec, request, pinned_digest).await
+        let pulled = self.pull(spec, request, pinned_digest.clone()).await;
+        let Some(pinned) = pinned_digest.filter(|_| pulled.is_err()) else { return pulled };
+        self.fetch_pinned(store, spec, &request.image, &pinned).await.map_or(pulled, Ok)
     }
 
     /// Returns the directory with the image's files.

@@ -14,6 +14,7 @@ use super::{
     PodResources,
     pull_progress::PullProgress,
     snapshots::{check_provider, expands_holes},
+    wake::saved_image,
 };
 
 /// A pull for one sandbox.
@@ -91,7 +92,7 @@ impl PodResources {
     }
 
     /// Fetches the image by its name. If that fails, a sandbox that has already run on the image gets
-    /// it from another node: its registry login may have expired since.
+    /// it from the cluster: its registry login may have expired since.
     async fn fetch_image(
         &self,
         store: &dyn SandboxStore,
@@ -114,15 +115,33 @@ impl PodResources {
         let Some(pinned) = pinned else {
             return result.or_else(|wait| self.previous_copy(store, spec, container).ok_or(wait));
         };
-        let is_found = result.as_ref().is_ok_and(|guard| guard.digest == *pinned);
-        let Some(fetcher) = self.fetcher.as_ref().filter(|_| !is_found) else { return result };
-        match fetcher.fetch_pinned(&spec.namespace, &container.image, pinned).await {
-            Ok(guard) => Ok(guard),
-            Err(error) => {
-                tracing::info!(image = container.image, %error, "cannot copy the image from another node");
-                result
-            }
+        if result.as_ref().is_ok_and(|guard| guard.digest == *pinned) {
+            return result;
         }
+        self.fetch_pinned(store, spec, &container.image, pinned).await.map_or(result, Ok)
+    }
+
+    /// Fetches an image that the sandbox has run on, without its registry: from its index, or else from
+    /// another node.
+    pub(super) async fn fetch_pinned(
+        &self,
+        store: &dyn SandboxStore,
+        spec: &Spec,
+        name: &str,
+        digest: &Digest,
+    ) -> Option<ImageGuard> {
+        if let Some(saved) = saved_image(store, &spec.id.pod_uid(), digest)
+            && let Ok(name) = name.parse::<Reference>().map(|name| name.at(digest.clone()))
+            && let Some(guard) = Box::pin(self.images.load_copy(&name, saved)).await
+        {
+            return Some(guard);
+        }
+        let fetched = self.fetcher.as_ref()?.fetch_pinned(&spec.namespace, name, digest).await;
+        fetched
+            .inspect_err(|error| {
+                tracing::info!(image = name, %error, "cannot copy the image from another node");
+            })
+            .ok()
     }
 
     /// Returns the image of the container's previous execution, if that was copied from another node

@@ -1,14 +1,14 @@
 //! Keeps what the agent knows about saved processes beside their checkpoint, so that it moves with
-//! them: the names of their start-time variables, and the addresses that they have resolved.
+//! them: the names of their start-time variables, the addresses that they have resolved, and their images.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
 };
 
-use boss_node_images::Image;
+use boss_node_images::{Digest, Image, PulledImage};
 use boss_node_network::ResolvedName;
-use boss_node_runtime::Runtime;
+use boss_node_runtime::{Runtime, SandboxStore};
 use boss_node_services::snapshots::RESOLVED_FILE;
 use boss_proto::ids::Uid;
 use boss_sandbox::{SandboxId, Spec, checkpoint::Checkpoint, files};
@@ -19,13 +19,15 @@ use super::PodResources;
 /// The file of a checkpoint with the [`WakeState`].
 const FILE: &str = "wake.json";
 
-/// The agent's part of a checkpoint. It has no values of variables.
+/// The agent's part of a checkpoint. It has no values of the pod's variables.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct WakeState {
     /// The names of the start-time variables, by container.
     variables: BTreeMap<String, BTreeSet<String>>,
     resolved: Vec<ResolvedName>,
+    /// The images of containers and volumes that have come from a registry.
+    images: BTreeMap<Digest, PulledImage>,
 }
 
 impl WakeState {
@@ -58,13 +60,23 @@ impl PodResources {
 
     fn collect_wake_state(&self, runtime: &dyn Runtime, pod: &Uid) -> WakeState {
         let ids = runtime.list(Some(pod)).unwrap_or_default();
-        let specs = ids.iter().filter_map(|id| runtime.inspect(id).ok()?.spec);
+        let records: Vec<_> = ids.iter().filter_map(|id| runtime.inspect(id).ok()).collect();
+        let mut digests: Vec<Digest> = records
+            .iter()
+            .filter_map(|record| record.image.as_ref()?.digest.parse().ok())
+            .collect();
+        if let Some(volumes) = self.lock_volume_images().get(pod) {
+            digests.extend(volumes.images.keys().cloned());
+        }
+        let describe = |digest| self.images.describe_pulled(&digest).map(|image| (digest, image));
+        let images = digests.into_iter().filter_map(describe).collect();
+        let specs = records.into_iter().filter_map(|record| record.spec);
         let variables = specs.map(|spec| {
             let names = spec.start_time_variables.into_iter().chain(spec.saved_variables);
             (spec.container, names.collect())
         });
         let resolved = self.networks.iter().flat_map(|networks| networks.resolved_names(pod));
-        WakeState { variables: variables.collect(), resolved: resolved.collect() }
+        WakeState { variables: variables.collect(), resolved: resolved.collect(), images }
     }
 
     /// Lets the saved processes that the sandbox continues reach the addresses that they resolved.
@@ -88,7 +100,17 @@ impl PodResources {
     }
 }
 
-fn checkpoint(runtime: &dyn Runtime, pod: &Uid) -> Option<Checkpoint> {
-    let dir = runtime.description().dir(&SandboxId::new(pod, SandboxId::CREATED))?;
+/// Returns what the pod's checkpoint says about one of its images.
+pub(super) fn saved_image(
+    store: &dyn SandboxStore,
+    pod: &Uid,
+    digest: &Digest,
+) -> Option<PulledImage> {
+    let mut state: WakeState = files::read(checkpoint(store, pod)?.dir(), FILE).ok()??;
+    state.images.remove(digest)
+}
+
+fn checkpoint(store: &dyn SandboxStore, pod: &Uid) -> Option<Checkpoint> {
+    let dir = store.description().dir(&SandboxId::new(pod, SandboxId::CREATED))?;
     Some(Checkpoint::of_pod(&dir)).filter(Checkpoint::is_usable)
 }
