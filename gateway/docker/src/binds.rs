@@ -234,6 +234,11 @@ pub(crate) fn has_pending_copy(engine: &Engine, container: &Container) -> bool {
     pending_exit(engine, container).is_some()
 }
 
+/// Whether the files of the last finished run could not be copied.
+pub(crate) fn has_failed_copy(engine: &Engine, container: &Container) -> bool {
+    pending_exit(engine, container).is_some_and(|(_, has_failed)| has_failed)
+}
+
 /// Returns when the files of the last finished run are on this machine, so that its exit can be
 /// reported. After a failure, which `wait`, `start` and `rm` report, it waits only briefly.
 pub(crate) async fn wait_for_copy(engine: &Engine, container: &Container) {

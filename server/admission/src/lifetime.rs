@@ -2,6 +2,8 @@
 //! leader's clock.
 
 use boss_proto::{
+    annotations::DOCKER_CONTAINER,
+    bind_mounts,
     hibernation::Location,
     intent::RunState,
     key::Key,
@@ -10,10 +12,12 @@ use boss_proto::{
     },
     pod_restart,
     quantity::MilliCpu,
+    snapshots,
     v1::{Expiry, Pod, PodSpec},
 };
 use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
+use boss_server_objects::snapshots::rollback::ROLLBACK;
 
 use super::{AdmissionContext, Report};
 
@@ -136,7 +140,27 @@ fn check_reset(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
     } else if let Some(owner) = pod_restart::workload(pod) {
         let problem = format!("cannot be set: the pod belongs to {} {}", owner.kind, owner.name);
         report.add(FIELD, problem, "delete the pod, and its workload replaces it");
+    } else if stored.is_some_and(|stored| would_lose_bind_mounts(stored, pod)) {
+        let problem = "cannot be set: the container would start without its bind mounts";
+        report.add(FIELD, problem, "remove it with docker rm -f, and run it again");
     }
+}
+
+/// Whether the reset gives a new sandbox id to a Docker container with synchronized bind mounts.
+/// `bossctl serve` knows their sources by that id only. A restore keeps it, and a fork has mere copies.
+fn would_lose_bind_mounts(stored: &Pod, pod: &Pod) -> bool {
+    let (Some(metadata), Some(before), Some(spec)) = (&pod.metadata, &stored.spec, &pod.spec)
+    else {
+        return false;
+    };
+    let is_restore = snapshots::is_restoring(pod)
+        || spec.containers != before.containers
+        || spec.recovery.iter().any(|recovery| !recovery.storage_snapshot.is_empty())
+        || metadata.annotations.contains_key(ROLLBACK);
+    spec.volumes.iter().any(|volume| volume.name == bind_mounts::VOLUME)
+        && metadata.annotations.contains_key(DOCKER_CONTAINER)
+        && !metadata.labels.contains_key(snapshots::FORKED_FROM)
+        && !is_restore
 }
 
 /// Validates `expiry`, `idle`, `hibernation`, `moveRequest` and `recovery` in a pod or a template.

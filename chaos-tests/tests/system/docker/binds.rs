@@ -146,6 +146,15 @@ async fn files_keep_their_owner_and_their_writers(docker: &Docker) {
     assert_eq!(dir.join("log").metadata().unwrap().uid(), 1000);
     assert_eq!(dir.join("keys").metadata().unwrap().mode() & 0o777, 0o700);
 
+    let shared = dir.join("shared");
+    fs::create_dir(&shared).unwrap();
+    for (path, mode) in [(&dir, 0o1777), (&shared, 0o3775)] {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    let script = "busybox stat -c %a /w /w/shared; busybox mkdir -m 1777 /w/tmp";
+    assert_eq!(run(docker, &[mount], script).await, "1777\n3775\n");
+    assert_eq!(dir.join("tmp").metadata().unwrap().mode() & 0o7777, 0o1777);
+
     let token = dir.join("log");
     fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
     // The second owner is outside of every user namespace.

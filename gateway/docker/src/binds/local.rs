@@ -151,7 +151,7 @@ impl Local {
                 Entry::Directory => {
                     let (dir, name) = self.parent(&path, false)?;
                     let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
-                    header.set_mode(stat.map_or(0o755, |stat| version(&stat).mode | 0o700));
+                    header.set_mode(stat.map_or(0o755, |stat| copied_mode(stat.st_mode)));
                     header.set_mtime(stat.map_or(0, |stat| stat.st_mtime.max(0).unsigned_abs()));
                     header.set_entry_type(tar::EntryType::Directory);
                     archive.append_data(&mut header, &path, io::empty())?;
@@ -188,16 +188,16 @@ impl Local {
         Ok(format!("{}:{}", top.st_uid, top.st_gid))
     }
 
-    /// Returns the permissions of a directory, with all of its owner's.
+    /// Returns the mode for the copy of a directory.
     pub(super) fn directory_mode(&self, path: &str) -> io::Result<u32> {
-        Ok(version(&fs::fstat(descend(self.open_root()?, path, false)?)?).mode | 0o700)
+        Ok(copied_mode(fs::fstat(descend(self.open_root()?, path, false)?)?.st_mode))
     }
 
-    /// This user always keeps access to the directory.
+    /// Creates the copy of a directory that has this mode.
     pub(super) fn make_dir(&self, path: &str, mode: u32) -> io::Result<()> {
         let dir =
             fs::openat(descend(self.open_root()?, path, true)?, ".", DIRECTORY, Mode::empty())?;
-        File::from(dir).set_permissions(Permissions::from_mode(mode & 0o777 | 0o700))
+        File::from(dir).set_permissions(Permissions::from_mode(copied_mode(mode)))
     }
 
     /// Creates the file that is to replace `path`. `unique` is a random number.
@@ -370,6 +370,11 @@ fn version(stat: &Stat) -> Version {
         inode: Some((stat.st_ino, change_time(stat.st_ctime, nanos(stat.st_ctime_nsec)))),
         hash: None,
     }
+}
+
+/// The mode of a directory's copy, with setgid and the sticky bit. Its owner always keeps access.
+fn copied_mode(mode: impl Into<u32>) -> u32 {
+    mode.into() & 0o3777 | 0o700
 }
 
 fn is_absent(error: &io::Error) -> bool {

@@ -16,6 +16,11 @@ use crate::{
 
 pub(super) async fn inspect(State(engine): State<Engine>, container: Container) -> Response {
     binds::wait_for_copy(&engine, &container).await;
+    let mut state = state(&container);
+    if state["Error"] == "" && binds::has_failed_copy(&engine, &container) {
+        state["Error"] =
+            "its last changes to bind mounts are not copied: docker wait shows why".into();
+    }
     let command = config::command(&container.config);
     let mut network = networks::settings(&container);
     network["Ports"] = ports::bindings(&container);
@@ -25,7 +30,7 @@ pub(super) async fn inspect(State(engine): State<Engine>, container: Container) 
         "Created": rfc3339(Some(&lifetime::timestamp(container.created_ms()))),
         "Path": command.first(),
         "Args": command.get(1..),
-        "State": state(&container),
+        "State": state,
         "Image": container.image_id,
         "RestartCount": restart_count(&container),
         "Driver": "boss",

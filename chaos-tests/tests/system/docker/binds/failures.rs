@@ -43,6 +43,8 @@ fn output_that_does_not_fit_fails_the_run_and_keeps_the_input_and_the_container(
         assert!(run.code != 0 && run.stderr.contains("docker rm box"), "{run:?}");
         assert!(docker.fail("rm box").await.contains("No space left"));
         assert_eq!(read(dir.join("input")), "input");
+        let error = docker.run("inspect -f {{.State.Error}} box").await;
+        assert!(error.contains("not copied"), "{error}");
         mount_tmpfs(MsFlags::MS_REMOUNT, "size=4m");
         docker.run("rm box").await;
         assert!(read(dir.join("output")).ends_with("\n50000\n") && !dir.join("input").exists());
@@ -131,6 +133,24 @@ fn a_container_keeps_its_mounts_when_it_moves_to_another_node() {
         docker.run("restart -t 0 box").await;
         let events = docker.run("events --since 1 --until 0s --format {{.Action}}").await;
         assert!(!events.contains("destroy"), "{events}");
+    });
+}
+
+#[test]
+fn a_container_keeps_its_mounts_in_a_restore_and_refuses_a_reset() {
+    test(async |docker, dir| {
+        docker.run(&format!("run -d --name box -v {}:/w {IMAGE} sleep 600", dir.display())).await;
+        let bossctl = Bossctl::of(&docker.cluster);
+        let reset = bossctl.run(&["reset", "box"]).await;
+        assert!(reset.code != 0 && reset.stderr.contains("docker rm -f"), "{reset:?}");
+        let fork = bossctl.succeed(&["fork", "box"]).await;
+        bossctl.succeed(&["reset", fork.trim()]).await;
+
+        bossctl.succeed(&["snapshot", "create", "box", "saved"]).await;
+        fs::write(dir.join("source"), "new").unwrap();
+        bossctl.succeed(&["snapshot", "restore", "box", "saved"]).await;
+        assert_eq!(exec(docker, "echo result >/w/output; cat /w/source").await, "new");
+        assert_eq!(read(dir.join("output")), "result\n");
     });
 }
 
