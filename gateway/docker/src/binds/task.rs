@@ -4,6 +4,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use boss_client::sandbox::{self, FileWatch, Files};
 use boss_proto::{
+    annotations::PROVIDER,
     bind_mounts::FILE_EXTENSION,
     v1::{FileEvent, file_event::Type},
 };
@@ -55,6 +56,9 @@ struct Task<'a> {
     watcher: Arc<Watcher>,
     /// The changes in the volume, while the container runs.
     watch: Option<FileWatch>,
+    /// Whether the watch sees writes through the mounts. In a microVM or gVisor, each mount is
+    /// another file system.
+    has_events: bool,
     /// Whether the last attempt to watch has found no running container.
     is_stopped: bool,
     saved_at: Instant,
@@ -71,11 +75,15 @@ pub(super) async fn run(
     requests: &mut mpsc::UnboundedReceiver<Request>,
 ) {
     let mut waiting = Vec::from_iter(requests.recv().await);
-    let connect =
-        async || Ok::<_, Error>(files_of(&container.scheduled_sandbox(engine).await?).await?);
-    let files = loop {
+    let connect = async || {
+        let sandbox = container.scheduled_sandbox(engine).await?;
+        let annotations = sandbox.pod().await?.metadata.unwrap_or_default().annotations;
+        let has_events = annotations.get(PROVIDER).is_some_and(|name| name == "container");
+        Ok::<_, Error>((files_of(&sandbox).await?, has_events))
+    };
+    let (files, has_events) = loop {
         match connect().await {
-            Ok(files) => break files,
+            Ok(connected) => break connected,
             Err(error) => reply(&mut waiting, &Err(error)),
         }
         // A running container is followed again as soon as it can be reached.
@@ -98,6 +106,7 @@ pub(super) async fn run(
         mirrors,
         watcher,
         watch: None,
+        has_events,
         is_stopped: false,
         saved_at,
         last_problem: None,
@@ -172,6 +181,7 @@ impl Task<'_> {
                 (self.watch, is_unknown) = (None, true);
             }
         }
+        is_unknown |= !self.has_events && !self.is_stopped;
         for mirror in self.mirrors.iter_mut().filter(|mirror| is_unknown || !mirror.is_watched()) {
             mirror.mark_all_changed();
         }

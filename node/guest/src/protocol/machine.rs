@@ -140,6 +140,9 @@ pub struct Configuration {
     /// The CA files that the image names in variables which the credential proxy replaces.
     #[prost(string, repeated, tag = "22")]
     pub image_bundles: Vec<String>,
+    /// The entries of `volumes` that are a subPath of another one, each with `INDEX/SUBPATH`.
+    #[prost(message, repeated, tag = "23")]
+    pub sub_paths: Vec<Setting>,
 }
 
 /// A name and its value.

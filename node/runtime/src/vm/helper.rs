@@ -15,7 +15,7 @@ use std::{
 use boss_guest::protocol::machine::{Configuration, Setting};
 use boss_sandbox::{
     Workload,
-    container::{Mount, RootFs, UPPER, WORK, vm_support},
+    container::{Container, Mount, RootFs, UPPER, WORK, vm_support},
     files,
 };
 use boss_vm::{
@@ -225,6 +225,21 @@ where
     io::stdout().write_all(&serde_json::to_vec(&response)?)
 }
 
+/// Locates a writable subPath mount within a writable mount of its whole volume, if there is one.
+fn sub_path_of(mount: &Mount, container: &Container) -> Option<Setting> {
+    let is_plain = |mount: &Mount| {
+        !mount.read_only && container.tmpfs.iter().all(|tmpfs| tmpfs.target != mount.target)
+    };
+    let is_whole = |mount: &Mount| mount.sub_path.as_os_str().is_empty();
+    let is_parent =
+        |other: &Mount| other.source == mount.source && is_whole(other) && is_plain(other);
+    let index = container.mounts.iter().position(is_parent)?;
+    (is_plain(mount) && !is_whole(mount)).then(|| Setting {
+        name: mount.target.to_string_lossy().into_owned(),
+        value: format!("{index}/{}", mount.sub_path.display()),
+    })
+}
+
 fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
     let machine: Machine = files::read(dir, MACHINE)?.ok_or(io::ErrorKind::NotFound)?;
     let plan: files::Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
@@ -260,6 +275,11 @@ fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
             .mounts
             .iter()
             .map(|mount| mount.target.to_string_lossy().into_owned())
+            .collect(),
+        sub_paths: container
+            .mounts
+            .iter()
+            .filter_map(|mount| sub_path_of(mount, container))
             .collect(),
         sysctls: settings(&container.sysctls),
         limits: settings(&[

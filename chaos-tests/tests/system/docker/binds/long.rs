@@ -31,6 +31,10 @@ fn a_microvm_has_mounted_files_and_directories() {
         assert_eq!(run(&docker, &mounts, script).await, "file");
         let contents = ["file", "w/covered", "w/output"].map(|name| read(dir.join(name)));
         assert_eq!(contents, ["file more", "w/covered", "new"]);
+
+        docker.run(&format!("run -d --name box -v {} {IMAGE} sleep 600", mounts[0])).await;
+        exec(&docker, "busybox mv /w/output /w/moved").await;
+        assert_eq!(["w/output", "w/moved"].map(|name| read(dir.join(name))), ["", "new"]);
     };
     net::in_new_namespaces(async || Box::pin(scenario()).await).unwrap();
 }

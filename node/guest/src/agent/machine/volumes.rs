@@ -7,7 +7,7 @@ use std::{
     fs::{self, File},
     io::{self, Read, Write},
     os::fd::AsRawFd,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
     thread,
 };
@@ -71,6 +71,12 @@ impl Volumes {
         }
         for (index, target) in targets.iter().enumerate() {
             let mut source = volumes_root.join(index.to_string());
+            // As two exports, the same files would have two caches, which disagree for a second.
+            let within = pod.sub_paths.iter().find(|sub_path| sub_path.name == *target);
+            let within = within.map(|sub_path| volumes_root.join(&sub_path.value));
+            let is_plain =
+                |dir: &PathBuf| dir.is_dir() && dir.canonicalize().is_ok_and(|it| it == *dir);
+            source = within.filter(is_plain).unwrap_or(source);
             if pod.tmpfs_volumes.contains(target) {
                 let existing =
                     previous_tmpfs.extract_if(.., |tmpfs| tmpfs.target == *target).next();
