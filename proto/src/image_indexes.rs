@@ -7,8 +7,8 @@ use sha2::{Digest, Sha256};
 use crate::{
     image::Reference,
     intent::{PodPhase, words},
-    pod_restart,
-    v1::{ImageIndexSpec, IndexedImage, Pod},
+    pod_restart, snapshots,
+    v1::{ImageIndexSpec, IndexedImage, Pod, PodSnapshot},
 };
 
 /// How long the lease for indexing an image lasts unless it is renewed.
@@ -74,6 +74,8 @@ pub struct ImagesInUse<'a> {
     digests: HashSet<&'a str>,
     /// The references of image volumes, whose digests are in no status.
     volumes: HashSet<&'a str>,
+    /// The layers below snapshots.
+    layers: HashSet<&'a str>,
 }
 
 impl<'a> FromIterator<&'a Pod> for ImagesInUse<'a> {
@@ -97,12 +99,28 @@ impl<'a> FromIterator<&'a Pod> for ImagesInUse<'a> {
     }
 }
 
-impl ImagesInUse<'_> {
+impl<'a> ImagesInUse<'a> {
+    /// Adds the base images of the snapshots that a pod names. Its node may have loaded those lazily,
+    /// unless it stores a replica, which is unpacked.
+    pub fn add_bases(&mut self, pod: &Pod, find: impl Fn(&str) -> Option<&'a PodSnapshot>) {
+        let Some(spec) = pod.spec.as_ref().filter(|spec| !spec.node_name.is_empty()) else {
+            return;
+        };
+        let statuses = snapshots::used_by(spec).filter_map(|name| find(name)?.status.as_ref());
+        let elsewhere = statuses.filter(|status| !status.nodes.contains(&spec.node_name));
+        for content in elsewhere.flat_map(|status| &status.content) {
+            self.digests.extend(content.private_base.split_once('@').map(|(_, digest)| digest));
+            self.layers.extend(content.layers.iter().map(|layer| layer.digest.as_str()));
+        }
+    }
+
     /// Whether a pod may read the image of this index.
     #[must_use]
     pub fn contains(&self, spec: &ImageIndexSpec) -> bool {
+        let is_base = spec.layers.last().is_some_and(|top| self.layers.contains(&*top.digest));
         spec.image.as_ref().is_some_and(|image| {
-            self.digests.contains(image.id.as_str())
+            is_base
+                || self.digests.contains(image.id.as_str())
                 || self.volumes.iter().any(|volume| is_same_repository(volume, &image.name))
         })
     }

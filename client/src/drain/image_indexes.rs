@@ -1,13 +1,17 @@
 //! Finds the images that pods of other nodes load from the nodes being drained. The leader moves the
-//! indexes of a cordoned node; this module only reports the progress.
+//! indexes of a cordoned node, and nodes copy imported images; this module only reports the progress.
 
-use std::fmt;
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+};
 
 use boss_proto::{
-    image_indexes::{ImagesInUse, lacks_copy},
+    image_indexes::{ImagesInUse, Origin, lacks_copy},
+    intent::PodPhase,
     kind::Kind,
     object::Resource,
-    v1::{ImageIndex, Node, Pod},
+    v1::{ImageIndex, ImageIndexSpec, Node, Pod, PodSnapshot},
 };
 
 use super::snapshots::{has_name_in, is_ready};
@@ -54,28 +58,79 @@ impl Client {
             .iter()
             .filter_map(ImageIndex::from_object)
             .filter_map(|index| index.metadata.as_ref().zip(index.spec.as_ref()))
-            .filter(|(_, spec)| lacks_copy(spec, |node| !is_drained(node)))
+            .filter(|(_, spec)| {
+                lacks_copy(spec, |node| !is_drained(node))
+                    || (is_imported(spec)
+                        && !spec.in_bucket
+                        && spec.nodes.iter().all(|node| is_drained(node)))
+            })
             .collect();
         if indexes.is_empty() {
             return Ok(Vec::new());
         }
-        let pods = self.list(&Query::all(Kind::Pod)).await?.objects;
-        let is_elsewhere = |pod: &&Pod| pod.spec.iter().all(|spec| !is_drained(&spec.node_name));
-        let used: ImagesInUse<'_> =
-            pods.iter().filter_map(Pod::from_object).filter(is_elsewhere).collect();
-        indexes.retain(|(_, spec)| used.contains(spec));
-
         let mut ready = self.api::<Node>("").list().await?.items;
         ready.retain(is_ready);
-        let has_target = ready.iter().any(|node| {
-            !has_name_in(node, drained) && node.spec.iter().all(|spec| !spec.unschedulable)
+        let staying: Vec<_> = ready.iter().filter(|node| !has_name_in(node, drained)).collect();
+        let pods = self.list(&Query::all(Kind::Pod)).await?.objects;
+        let is_elsewhere = |pod: &&Pod| pod.spec.iter().all(|spec| !is_drained(&spec.node_name));
+        let pods: Vec<_> = pods.iter().filter_map(Pod::from_object).filter(is_elsewhere).collect();
+        // An operator may lack the permission.
+        let snapshots = match self.api::<PodSnapshot>("").list().await {
+            Err(Error::Forbidden(_)) => Vec::new(),
+            list => list?.items,
+        };
+        let used = images_in_use(&pods, &snapshots);
+        let running = running_on(&pods, &staying);
+        indexes.retain(|(_, spec)| match is_imported(spec) {
+            true => running.contains(spec) && !staying.iter().any(|node| has_imported(node, spec)),
+            false => used.contains(spec),
         });
+
+        let has_target =
+            staying.iter().any(|node| node.spec.iter().all(|spec| !spec.unschedulable));
         let remaining = indexes.into_iter().map(|(metadata, spec)| RemainingImageIndex {
             name: metadata.name.clone(),
             image: spec.image.clone().unwrap_or_default().name,
             node: spec.nodes.join(", "),
-            can_move: has_target && ready.iter().any(|node| has_name_in(node, &spec.nodes)),
+            can_move: (has_target || is_imported(spec))
+                && ready.iter().any(|node| has_name_in(node, &spec.nodes)),
         });
         Ok(remaining.collect())
     }
+}
+
+fn is_imported(spec: &ImageIndexSpec) -> bool {
+    spec.image.as_ref().and_then(Origin::of) == Some(Origin::Import)
+}
+
+fn has_imported(node: &Node, spec: &ImageIndexSpec) -> bool {
+    let mut images = node.status.iter().flat_map(|status| &status.images);
+    images
+        .any(|image| image.imported && spec.image.iter().any(|indexed| indexed.id == image.digest))
+}
+
+fn images_in_use<'a>(pods: &[&'a Pod], snapshots: &'a [PodSnapshot]) -> ImagesInUse<'a> {
+    let by_name: HashMap<_, _> = (snapshots.iter())
+        .filter_map(|snapshot| {
+            let metadata = snapshot.metadata.as_ref()?;
+            Some(((metadata.namespace.clone(), metadata.name.clone()), snapshot))
+        })
+        .collect();
+    let mut used: ImagesInUse<'_> = pods.iter().copied().collect();
+    for pod in pods {
+        let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+        used.add_bases(pod, |name| by_name.get(&(namespace.to_owned(), name.to_owned())).copied());
+    }
+    used
+}
+
+/// Returns the images of the pods that run on these nodes. A node soon copies those that were imported.
+fn running_on<'a>(pods: &[&'a Pod], nodes: &[&Node]) -> ImagesInUse<'a> {
+    let names: HashSet<_> =
+        nodes.iter().flat_map(|node| &node.metadata).map(|it| &it.name).collect();
+    let is_running = |pod: &&Pod| {
+        PodPhase::of(pod) == PodPhase::Running
+            && pod.spec.iter().any(|spec| names.contains(&spec.node_name))
+    };
+    pods.iter().copied().filter(is_running).collect()
 }

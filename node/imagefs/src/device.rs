@@ -200,6 +200,20 @@ impl Device {
         object.chunks.start + first..object.chunks.start + end
     }
 
+    /// Returns the first offset from this one on that has data, or else that is in a hole or the end.
+    pub(crate) fn seek(&self, object: &Object, mut offset: u64, is_data: bool) -> Option<u64> {
+        for chunk in self.overlapping(object, &(offset..object.size)).map(|at| self.chunk(at)) {
+            if is_data {
+                return Some(offset.max(chunk.offset));
+            }
+            if chunk.offset > offset {
+                break;
+            }
+            offset = chunk.offset + chunk.len;
+        }
+        (!is_data).then_some(offset)
+    }
+
     /// Returns the objects with this node id.
     pub(crate) fn find(&self, node: u64) -> impl Iterator<Item = Object> {
         let positions = self.section::<POSITION_BYTES>(1);

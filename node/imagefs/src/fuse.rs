@@ -34,6 +34,11 @@ pub(crate) enum Operation {
         offset: u64,
         len: u64,
     },
+    /// `SEEK_DATA` or `SEEK_HOLE`.
+    Seek {
+        offset: u64,
+        is_data: bool,
+    },
     StatFs,
     /// `FORGET`, `INTERRUPT` and `BATCH_FORGET`, which need no reply.
     Notification,
@@ -105,6 +110,10 @@ impl Slot {
             },
             17 => Operation::StatFs,
             26 => Operation::Init,
+            46 => Operation::Seek {
+                offset: self.u64(HEADER_BYTES + 8),
+                is_data: self.u32(HEADER_BYTES + 16) == libc::SEEK_DATA.unsigned_abs(),
+            },
             _ => Operation::Unsupported,
         }
     }

@@ -198,6 +198,17 @@ impl Server {
             Operation::GetAttributes => {
                 self.find(node).map(|target| fuse::attributes(node, target.size())).ok_or(Errno::IO)
             }
+            // Without this, a copy-up would fill the holes of a sparse file.
+            Operation::Seek { offset, is_data } => {
+                self.find(node).ok_or(Errno::IO).and_then(|target| {
+                    let found = match &target {
+                        _ if offset >= target.size() => None,
+                        Target(device, Some(object)) => device.seek(object, offset, is_data),
+                        Target(_, None) => Some(if is_data { offset } else { target.size() }),
+                    };
+                    found.map(|offset| offset.to_ne_bytes().into()).ok_or(Errno::NXIO)
+                })
+            }
             Operation::Unsupported => Err(Errno::NOSYS),
         };
         self.finish(slot, result.as_deref().map_err(|error| *error));

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::mount::MountFlags;
+use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::{
     Cache, Connection, Device, Tree,
@@ -123,6 +123,9 @@ impl Session {
 
     /// Detaches all mounts, which makes the server exit.
     pub fn close(&self) {
+        // This fails the waiting reads. The unmount of a layer would wait for them, unkillably.
+        let flags = UnmountFlags::FORCE | UnmountFlags::DETACH;
+        let _ = rustix::mount::unmount(self.mounts.join(REMOTE), flags);
         kernel::unmount(&self.mounts);
     }
 

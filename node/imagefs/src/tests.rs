@@ -250,6 +250,17 @@ fn merged_layers_apply_whiteouts_and_opaque_directories() {
 }
 
 #[test]
+fn a_seek_finds_the_data_and_the_holes_of_a_file_that_is_not_cached() {
+    let parts = [0, 1, 1, 0, 1, 0].map(|byte| [byte; CHUNK_BYTES]);
+    let device = Fixture::new().with_file(&parts.concat());
+    let object = device.objects_from(0).next().unwrap();
+    let seek =
+        |is_data| [0, 3_001, 9_000, 12_000, 17_999].map(|at| device.seek(&object, at, is_data));
+    assert_eq!(seek(true), [Some(3_000), Some(3_001), Some(12_000), Some(12_000), None]);
+    assert_eq!(seek(false), [0, 9_000, 9_000, 15_000, 17_999].map(Some));
+}
+
+#[test]
 fn an_index_that_describes_no_tree_is_refused() {
     for bad in [
         entry("r/..", S_IFDIR),

@@ -224,7 +224,11 @@ impl Plan {
     fn new(view: &View, now_ms: u64) -> Self {
         // This reads every pod, and most passes do not need it.
         let used = LazyCell::new(|| {
-            indexes_read_by(view.list(Kind::Pod, None), view.list(Kind::ImageIndex, None).collect())
+            indexes_read_by(
+                view,
+                view.list(Kind::Pod, None),
+                view.list(Kind::ImageIndex, None).collect(),
+            )
         });
         // A node that is down cannot send its copy.
         let stays = |name: &str| {

@@ -226,11 +226,12 @@ pub fn image_indexes(view: &View, node: &NodeName) -> Vec<String> {
         crate::image_indexes::spec(record)
             .is_some_and(|spec| image_indexes::lacks_copy(spec, |other| other != node.as_str()))
     });
-    indexes_read_by(pods, indexes.collect()).into_iter().collect()
+    indexes_read_by(view, pods, indexes.collect()).into_iter().collect()
 }
 
 /// Returns the names of those ImageIndexes that one of the pods may read. No pod stays decoded.
 pub fn indexes_read_by<'v>(
+    view: &View,
     mut pods: impl Iterator<Item = &'v Arc<Record>>,
     mut indexes: Vec<&Arc<Record>>,
 ) -> BTreeSet<String> {
@@ -239,7 +240,12 @@ pub fn indexes_read_by<'v>(
         && let Some(pod) = pods.next()
     {
         pod.visit(|object| {
-            let used: ImagesInUse<'_> = Pod::from_object(object).into_iter().collect();
+            let Some(decoded) = Pod::from_object(object) else { return };
+            let mut used: ImagesInUse<'_> = [decoded].into_iter().collect();
+            used.add_bases(decoded, |name| {
+                let key = Key::new(Kind::PodSnapshot, &*pod.key.namespace, name);
+                v1::PodSnapshot::from_object(&view.get(&key)?.object)
+            });
             let read = indexes.extract_if(.., |index| {
                 crate::image_indexes::spec(index).is_some_and(|spec| used.contains(spec))
             });

@@ -61,7 +61,7 @@ async fn an_index_that_a_pod_reads_is_not_reclaimed_and_moves_in_a_drain() {
 mod long {
     use std::time::Duration;
 
-    use boss_chaos_tests::{bucket::Bucket, criu, moves, vms};
+    use boss_chaos_tests::{bucket::Bucket, criu, moves, registry::LOGIN, vms};
     use bossctl_bootstrap::dev::shell_image;
 
     use super::*;
@@ -160,6 +160,128 @@ mod long {
         test.assert_reads("reader", &data, 5).await;
     }
 
+    /// Pushes an image of the shell and of the data image's layer.
+    async fn push_task(test: &Fixture, name: &str) -> String {
+        let dir = test.registry.dir();
+        fs::write(dir.join("shell.tar"), shell_image::build().unwrap()).unwrap();
+        let script = "tar -xOf shell.tar layer.tar >root.tar; echo $1 >name; tar -cf name.tar name";
+        vms::run_script(dir, &script.replace("$1", name), &[]).await;
+        let source = format!("tarball:{0}/root.tar:{0}/layer.tar:{0}/name.tar", dir.display());
+        test.registry.push(&source, name).await.unwrap()
+    }
+
+    async fn run_on(test: &Fixture, node: &str, name: &str, image: &str) {
+        let mut pod = data_images::reader(name, node, "", image, &["sleep", "600"]);
+        let spec = &mut pod["spec"];
+        spec["volumes"].take();
+        spec["containers"][0]["volumeMounts"].take();
+        spec["containers"][0]["imagePullPolicy"] = "IfNotPresent".into();
+        test.apply(&pod.to_string()).await;
+        test.sh(name, "true").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_drain_moves_the_private_base_of_a_snapshot() {
+        if !requirements::is_root() {
+            return;
+        }
+        let mut test = Fixture::start(3, RegistryAuth::Password, "").await;
+        let (data, image) = (push_with_login(&test).await, push_task(&test, "task:1").await);
+        test.succeed(&format!("image prepare {image} --node node-1")).await;
+        run_on(&test, "node-2", "source", &image).await;
+        test.succeed("snapshot create source saved --replicas 1").await;
+        test.succeed("delete pod source").await;
+        run_on(&test, "node-3", "reader", "snapshot.boss.dev/saved").await;
+        data_images::remove_layers(&test.registry).await;
+        test.succeed("drain node-1 --deadline 1m").await;
+        test.cluster.kill_node(0);
+        test.succeed("delete node node-1").await;
+        assert!(test.sh("reader", "cat /3/file").await == data.files[3]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_drain_waits_for_the_copy_of_an_imported_image() {
+        if !requirements::is_root() {
+            return;
+        }
+        let mut test = Fixture::start(2, RegistryAuth::Anonymous, "").await;
+        let data = DataImage::push(&test.registry, "data:1").await.unwrap();
+        let script = "skopeo copy -q tarball:layer.tar docker-archive:data.tar:localhost/data:1";
+        vms::run_script(test.registry.dir(), script, &[]).await;
+        let archive = test.registry.dir().join("data.tar");
+        test.succeed(&format!("image import {} --node node-1", archive.display())).await;
+        test.succeed("image prepare localhost/data:1 --node node-1").await;
+        let mut pod = data_images::reader(
+            "reader",
+            "node-2",
+            "localhost/data:1",
+            "localhost/shell",
+            &["sleep", "600"],
+        );
+        pod["spec"]["volumes"][0]["image"]["pullPolicy"] = "Never".into();
+        test.apply(&pod.to_string()).await;
+        test.assert_reads("reader", &data, 0).await;
+        test.succeed("drain node-1 --deadline 1m").await;
+        test.cluster.kill_node(0);
+        test.succeed("delete node node-1").await;
+        test.assert_reads("reader", &data, 3).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pods_and_builds_fall_back_to_the_registry_beside_images_that_it_has_lost() {
+        if !requirements::is_root() {
+            return;
+        }
+        let mut test = Fixture::start(2, RegistryAuth::Password, "").await;
+        let data = push_with_login(&test).await;
+        for name in ["kept", "lost-1", "lost-2", "lost-3"] {
+            let image = push_task(&test, name).await;
+            test.succeed(&format!("image prepare {image} --node node-1")).await;
+            run_on(&test, "node-2", name, &image).await;
+        }
+        let base = DataImage::push(&test.registry, "base:1").await.unwrap();
+        test.succeed(&format!("image prepare {} --node node-1", base.name)).await;
+        test.mount("first", "node-2", &base.name).await;
+        test.assert_reads("first", &base, 0).await;
+        test.succeed("delete pod first").await;
+        let dir = test.registry.dir().to_owned();
+        vms::run_script(&dir, "rm -r registry/docker/registry/v2/repositories/lost-*", &[]).await;
+        test.cluster.kill_node(0);
+        test.succeed("delete node node-1").await;
+        assert!(test.sh("kept", "cat /3/file").await == data.files[3]);
+
+        let dockerfile = format!("FROM localhost/shell\nCOPY --from={} /5/file /file", base.name);
+        let build = test.bossctl.run_with_input(&["build", "-t", "built", "-"], &dockerfile).await;
+        assert_eq!(build.code, 0, "{build:?}");
+        assert!(test.succeed("run --rm --network none built cat /file").await == base.files[5]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_push_has_the_files_of_a_lazily_loaded_base() {
+        if !requirements::is_root() {
+            return;
+        }
+        let test = Fixture::start(2, RegistryAuth::Password, "").await;
+        let (data, image) = (push_with_login(&test).await, push_task(&test, "task:1").await);
+        test.succeed(&format!("image prepare {image} --node node-1")).await;
+        data_images::remove_layers(&test.registry).await;
+        test.succeed("cordon node-1").await;
+        let copy = format!("{}/copy:1", test.registry.name());
+        let dockerfile = format!("FROM {image}\nENV COPY=1");
+        let build =
+            test.bossctl.run_with_input(&["build", "--push", "-t", &copy, "-"], &dockerfile).await;
+        assert_eq!(build.code, 0, "{build:?}");
+        let script = format!(
+            "skopeo copy -q --src-tls-verify=false --src-creds={}:{} docker://{copy} dir:pushed
+             mkdir files; for blob in pushed/*; do tar -C files -xf $blob 2>/dev/null || true; done",
+            LOGIN.0, LOGIN.1
+        );
+        vms::run_script(test.registry.dir(), &script, &[]).await;
+        assert!(
+            fs::read_to_string(test.registry.dir().join("files/3/file")).unwrap() == data.files[3]
+        );
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_sandbox_in_the_bucket_wakes_without_its_node_and_its_login() {
         let Some(criu) = criu::program().filter(|_| requirements::is_root()) else { return };
@@ -169,11 +291,7 @@ mod long {
         moves::configure_criu(&cluster, &criu);
         let mut test = Fixture::bring_up(cluster, RegistryAuth::Password, "").await;
         moves::wait_for_hibernation(&test.cluster, 2).await;
-        let (data, dir) = (push_with_login(&test).await, test.registry.dir());
-        fs::write(dir.join("shell.tar"), shell_image::build().unwrap()).unwrap();
-        vms::run_script(dir, "tar -xOf shell.tar layer.tar >root.tar", &[]).await;
-        let source = format!("tarball:{0}/root.tar:{0}/layer.tar", dir.display());
-        let image = test.registry.push(&source, "task:1").await.unwrap();
+        let (data, image) = (push_with_login(&test).await, push_task(&test, "task:1").await);
         test.succeed(&format!("image prepare {image} {} --node node-1", data.name)).await;
 
         let mut pod = data_images::reader("reader", "", &data.name, &image, &["sleep", "600"]);

@@ -16,7 +16,7 @@ use super::{Subject, failure, request};
 use crate::{
     Credentials, Digest, Error, Images, Peers, Reference,
     documents::Descriptor,
-    index::Access,
+    index::{Access, Record},
     layers::Staged,
     progress::Layer,
     pull::resolve,
@@ -130,18 +130,23 @@ async fn stage(
 
 impl Images {
     /// Unpacks the lazily loaded images that pods use and that may have no other copy: imported ones,
-    /// which nothing replicates, and snapshots that were deleted.
+    /// which nothing replicates, and snapshots that were deleted, after which the servers no longer
+    /// know their private base.
     pub(super) async fn keep_originals(self) {
         loop {
-            let lazy: Vec<(Digest, Subject)> = (self.index().all())
-                .filter(|record| self.uses().is_in_use(&record.digest))
-                .filter_map(|record| Some((record.digest.clone(), record.lazy.clone()?)))
+            let lazy: Vec<(Digest, Option<String>)> = (self.index().all())
+                .filter(|record| {
+                    self.uses().is_in_use(&record.digest) && self.needs_original(record)
+                })
+                .map(|record| {
+                    (record.digest.clone(), record.snapshot.as_ref().map(|it| it.uid.clone()))
+                })
                 .collect();
             // A pod that ends sooner is not worth the copy.
             tokio::time::sleep(CHECK_INTERVAL).await;
-            for (digest, subject) in lazy {
+            for (digest, snapshot_uid) in lazy {
                 if self.uses().is_in_use(&digest)
-                    && self.may_lack_original(subject).await
+                    && self.may_lack_original(snapshot_uid).await
                     && let Some(image) = self.hold(&digest)
                     && let Err(error) = self.unpack_replica(&image).await
                 {
@@ -151,15 +156,26 @@ impl Images {
         }
     }
 
-    async fn may_lack_original(&self, subject: Subject) -> bool {
-        match (subject, self.cluster()) {
-            (Subject::Imported { .. }, _) => true,
-            (Subject::Built { uid, .. }, Ok(cluster)) => {
-                let review = cluster.deps.client.review_snapshots(vec![uid]).await;
-                review.is_ok_and(|review| !review.deleted.is_empty())
+    fn needs_original(&self, record: &Record) -> bool {
+        let is_lazy = |name: &Digest| {
+            self.layers().lazy.get(name).is_some() && !self.layers().is_unpacked(name)
+        };
+        match (&record.lazy, &record.snapshot) {
+            (Some(subject), _) => {
+                matches!(subject, Subject::Imported { .. } | Subject::Built { .. })
             }
-            _ => false,
+            (None, Some(snapshot)) => {
+                !snapshot.content.private_base.is_empty() && record.layers.iter().any(is_lazy)
+            }
+            (None, None) => false,
         }
+    }
+
+    async fn may_lack_original(&self, snapshot_uid: Option<String>) -> bool {
+        let Some(uid) = snapshot_uid else { return true };
+        let Ok(cluster) = self.cluster() else { return false };
+        let review = cluster.deps.client.review_snapshots(vec![uid]).await;
+        review.is_ok_and(|review| !review.deleted.is_empty())
     }
 
     /// Returns an image of which this node has all layers.
@@ -220,10 +236,11 @@ impl Images {
         &self,
         image: &v1::IndexedImage,
         pod_namespace: &str,
+        credentials: Vec<Credentials>,
     ) -> Result<Original, Error> {
         let originals = &self.cluster()?.deps.originals;
         let name = match Origin::of(image) {
-            Some(Origin::Registry) => return self.users_original(image).await,
+            Some(Origin::Registry) => return self.users_original(image, credentials).await,
             Some(Origin::Import) => image.name.clone(),
             Some(Origin::PodSnapshot) => snapshots::image(&image.name),
             Some(Origin::StorageSnapshot) | None => return Err(failure("there is no other copy")),
@@ -237,14 +254,17 @@ impl Images {
         Ok(Original { layers, location: Location::Nodes(resolved.nodes, peers) })
     }
 
-    /// Resolves an image in its registry, with the pull secrets of the pods that run it here.
-    async fn users_original(&self, image: &v1::IndexedImage) -> Result<Original, Error> {
+    /// Resolves an image in its registry, also with the pull secrets of the pods that run it here.
+    async fn users_original(
+        &self,
+        image: &v1::IndexedImage,
+        mut credentials: Vec<Credentials>,
+    ) -> Result<Original, Error> {
         let v1::ResolvedImageIndex { users, pod_namespace, pod_name, .. } =
             self.call_index(request(Action::ListUsers, image)).await?;
         let users = users.iter().filter_map(|user| user.split_once('/'));
         // A server of release 0.5.0 names one pod instead.
         let named = (!pod_name.is_empty()).then_some((&*pod_namespace, &*pod_name));
-        let mut credentials = Vec::new();
         for (namespace, pod) in users.chain(named) {
             credentials.extend(self.cluster()?.deps.originals.credentials(namespace, pod).await);
         }

@@ -18,7 +18,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::OnceCell;
 
 use super::{IndexedLayer, Subject, failure, lock, request};
-use crate::{Error, Images};
+use crate::{Credentials, Digest, Error, Images};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A node whose agent only restarts is back before its images are indexed again.
@@ -30,6 +30,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 const REINDEX_TIMEOUT: Duration = Duration::from_secs(900);
 /// The sources are looked up again after this time, since a restarted peer has a new token.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Few builds take longer.
+const BUILD_LOGIN_LIFETIME: Duration = Duration::from_secs(6 * 3_600);
 /// The locations of an image's chunks are freed after this time without a read.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -65,6 +67,7 @@ impl Remotes {
     pub(super) fn free_idle(&mut self, now: Duration) {
         self.by_subject.retain(|_, remote| {
             let mut state = lock(&remote.state);
+            state.build_login.take_if(|(until, _)| *until < now);
             let is_idle = state.used_at + IDLE_TIMEOUT < now;
             state.locations.retain(|_, _| !is_idle);
             !is_idle || Arc::strong_count(remote) > 1
@@ -89,11 +92,37 @@ struct State {
     reindexed_at: Duration,
     /// Whether the last lookup has reached no server.
     is_offline: bool,
+    is_failing: bool,
+    /// The credentials of the last build on the image, and until when they are used.
+    build_login: Option<(Duration, Vec<Credentials>)>,
     /// When and why indexing the image again has last failed.
     reindex_failure: Option<(Duration, String)>,
 }
 
+/// How long one read has waited for a source of one image.
+struct Wait {
+    started: Duration,
+    deadline: Duration,
+    /// When to log that it waits for the servers.
+    overdue_at: Option<Duration>,
+}
+
+impl Wait {
+    fn new(started: Duration) -> Self {
+        let deadline = started + FETCH_TIMEOUT;
+        Self { started, deadline, overdue_at: Some(deadline) }
+    }
+}
+
 impl Images {
+    /// Lets a build's base image be indexed again with the credentials that have given access to it.
+    pub fn keep_build_login(&self, image: &Digest, credentials: &[Credentials]) {
+        let subject = self.index().get(image).and_then(|record| record.lazy.clone());
+        if let Some(subject @ Subject::Pulled { is_private: true, .. }) = subject {
+            self.remote(&subject).set_build_login(credentials);
+        }
+    }
+
     /// Returns the reader of an image. It asks the servers on first use.
     pub(crate) fn remote(&self, subject: &Subject) -> Arc<Remote> {
         let new = || {
@@ -126,56 +155,105 @@ impl Remote {
         Ok(Arc::new(manifest))
     }
 
-    /// Returns verified chunks, of at most 15 MiB together. Waits while a source may come back.
-    pub(crate) async fn fetch(&self, ids: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, Error> {
-        let mut started = self.store.monotonic();
-        let mut deadline = started + FETCH_TIMEOUT;
-        let mut overdue_at = Some(deadline);
+    /// Returns verified chunks, of at most 15 MiB together, through any of these images, which all
+    /// have them. Waits while a source may come back. An image without a source delays no other.
+    pub(crate) async fn fetch(
+        remotes: &[Arc<Self>],
+        ids: &[[u8; 32]],
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let mut untried = remotes.iter();
+        let mut waiting: Vec<(&Self, Wait)> = Vec::new();
+        let mut first_error = None;
         loop {
-            let problem = match self.try_fetch(ids).await {
-                Ok(chunks) => return Ok(chunks),
-                Err(problem) => problem,
-            };
-            // Only the servers know whether another source exists.
-            if lock(&self.state).is_offline {
-                started = self.store.monotonic();
-                deadline = started + FETCH_TIMEOUT;
-                if overdue_at.take_if(|at| *at < started).is_some() {
-                    tracing::warn!(subject = ?self.subject, %problem, "a read of a lazily loaded image waits for the servers");
+            // A source that is down takes seconds to fail, so a long list must not delay the recovery.
+            let added = untried.by_ref().take(waiting.len() + 2);
+            waiting.extend(added.map(|remote| (&**remote, Wait::new(remote.store.monotonic()))));
+            if waiting.is_empty() {
+                return Err(first_error.unwrap_or(Error::ShuttingDown));
+            }
+            let mut problems = Vec::new();
+            for (remote, _) in &waiting {
+                match remote.fetch_once(ids).await {
+                    Ok(chunks) => return Ok(chunks),
+                    Err(problem) => problems.push(problem),
                 }
             }
-            let reindex_failure = lock(&self.state).reindex_failure.clone();
-            let (_, reindex_problem) =
-                reindex_failure.filter(|(at, _)| *at >= started).unwrap_or_default();
-            if self.store.monotonic() > deadline.min(started + REINDEX_TIMEOUT) {
-                let image = self.subject.to_proto().name;
-                return Err(Error::NoSource {
-                    image,
-                    problem: format!("{problem}{reindex_problem}"),
-                });
-            }
-            let failed = lock(&self.state).index.clone();
             tokio::time::sleep(RETRY_INTERVAL).await;
-            if self.is_due(|state| &mut state.refreshed_at, RETRY_INTERVAL) {
-                // Without the servers, the known peers may still respond.
-                let _ = self.refresh().await;
-            }
-            let Some(failed) = failed else { continue };
-            if !failed.spec.indexer.is_empty() {
-                // Otherwise the failing attempts of concurrent reads would keep each other waiting.
-                if reindex_problem.is_empty() {
-                    deadline = self.store.monotonic() + FETCH_TIMEOUT;
-                }
-            } else if (failed.spec.nodes.is_empty() && !failed.spec.in_bucket
-                || self.store.monotonic() > started + REINDEX_DELAY)
-                && self.is_due(|state| &mut state.reindexed_at, REINDEX_DELAY)
-                && let Err(error) = self.reindex(&failed).await
+            let mut is_recovered = false;
+            for ((remote, mut wait), problem) in
+                std::mem::take(&mut waiting).into_iter().zip(problems)
             {
-                tracing::warn!(image = failed.image.name, %problem, %error, "cannot index an image again");
-                lock(&self.state).reindex_failure =
-                    Some((self.store.monotonic(), format!(", and {error}")));
+                // One image that is indexed again is enough.
+                let result =
+                    if is_recovered { Ok(true) } else { remote.recover(&mut wait, &problem).await };
+                match result {
+                    Ok(is_indexed) => {
+                        is_recovered = is_indexed;
+                        waiting.push((remote, wait));
+                    }
+                    Err(error) => _ = first_error.get_or_insert(error),
+                }
             }
         }
+    }
+
+    /// Asks each source once.
+    pub(crate) async fn fetch_once(&self, ids: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, Error> {
+        let result = self.try_fetch(ids).await;
+        lock(&self.state).is_failing = result.is_err();
+        result
+    }
+
+    /// Whether the last fetch has failed.
+    pub(crate) fn is_failing(&self) -> bool {
+        lock(&self.state).is_failing
+    }
+
+    /// Looks for a source after a failed fetch. Returns whether it has indexed the image again, or
+    /// fails if the read has waited too long.
+    async fn recover(&self, wait: &mut Wait, problem: &Error) -> Result<bool, Error> {
+        let now = self.store.monotonic();
+        // Only the servers know whether another source exists.
+        if lock(&self.state).is_offline {
+            (wait.started, wait.deadline) = (now, now + FETCH_TIMEOUT);
+            if wait.overdue_at.take_if(|at| *at < now).is_some() {
+                tracing::warn!(subject = ?self.subject, %problem, "a read of a lazily loaded image waits for the servers");
+            }
+        }
+        let reindex_failure = lock(&self.state).reindex_failure.clone();
+        let (_, reindex_problem) =
+            reindex_failure.filter(|(at, _)| *at >= wait.started).unwrap_or_default();
+        if now > wait.deadline.min(wait.started + REINDEX_TIMEOUT) {
+            let image = self.subject.to_proto().name;
+            return Err(Error::NoSource { image, problem: format!("{problem}{reindex_problem}") });
+        }
+        let failed = lock(&self.state).index.clone();
+        if self.is_due(|state| &mut state.refreshed_at, RETRY_INTERVAL) {
+            // Without the servers, the known peers may still respond.
+            let _ = self.refresh().await;
+        }
+        let Some(failed) = failed else { return Ok(false) };
+        if !failed.spec.indexer.is_empty() {
+            // Otherwise the failing attempts of concurrent reads would keep each other waiting.
+            if reindex_problem.is_empty() {
+                wait.deadline = self.store.monotonic() + FETCH_TIMEOUT;
+            }
+        } else if (failed.spec.nodes.is_empty() && !failed.spec.in_bucket
+            || self.store.monotonic() > wait.started + REINDEX_DELAY)
+            && self.is_due(|state| &mut state.reindexed_at, REINDEX_DELAY)
+        {
+            let Err(error) = self.reindex(&failed).await else { return Ok(true) };
+            tracing::warn!(image = failed.image.name, %problem, %error, "cannot index an image again");
+            lock(&self.state).reindex_failure =
+                Some((self.store.monotonic(), format!(", and {error}")));
+        }
+        Ok(false)
+    }
+
+    /// Lets the reads of a build use its login, which is in no pod's pull secrets.
+    fn set_build_login(&self, credentials: &[Credentials]) {
+        let until = self.store.monotonic() + BUILD_LOGIN_LIFETIME;
+        lock(&self.state).build_login = Some((until, credentials.to_vec()));
     }
 
     /// Returns what the first start of the image has stored.
@@ -312,7 +390,9 @@ impl Remote {
         let original = match self.store.local_original(&failed.image).await {
             Ok(original) => original,
             Err(_) => {
-                self.store.remote_original(&failed.image, &failed.resolved.pod_namespace).await?
+                let (_, login) = lock(&self.state).build_login.clone().unwrap_or_default();
+                let namespace = &failed.resolved.pod_namespace;
+                self.store.remote_original(&failed.image, namespace, login).await?
             }
         };
         if let Some(lease) =

@@ -19,8 +19,6 @@ use crate::{Error, Images, index::Record, indexed::Remote, layers::LazyLayer};
 const BATCH_BYTES: u64 = 2 << 20;
 const BATCH_CHUNKS_MAX: usize = 128;
 const CONCURRENT_BATCHES: usize = 4;
-/// The number of images through which a shared layer is requested. Each can take a minute to fail.
-const REMOTES_MAX: usize = 2;
 /// A read waits a minute for the eviction of a pod that has filled the disk.
 const DISK_FULL_RETRIES: u32 = 60;
 const DISK_FULL_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,9 +29,12 @@ static IMAGE_KEY: LazyLock<Key> = LazyLock::new(|| Key::for_images(&[]));
 pub(super) type InFlight = HashMap<Chunk, watch::Receiver<Option<Error>>>;
 
 /// The reason for a fetch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+#[derive(Clone, Copy)]
+pub(super) enum Cause<'a> {
+    /// The first attempt for a read, which asks the sources of one image once.
     Read,
+    /// The second attempt, which waits for a source of any of these layers. All have the chunks.
+    Retry(&'a [Arc<LazyLayer>]),
     Prefetch,
     Completion,
 }
@@ -60,7 +61,7 @@ impl Images {
         layer: &LazyLayer,
         device: &Arc<Device>,
         chunks: Vec<usize>,
-        cause: Cause,
+        cause: Cause<'_>,
     ) -> Result<(), Error> {
         let mut chunks = chunks.into_iter();
         let batches = std::iter::from_fn(move || {
@@ -83,7 +84,7 @@ impl Images {
         layer: &LazyLayer,
         device: &Arc<Device>,
         mut chunks: Vec<usize>,
-        cause: Cause,
+        cause: Cause<'_>,
     ) -> Result<(), Error> {
         let mut claim = Claim { store: self, chunks: Vec::new(), error: watch::Sender::new(None) };
         let mut others = Vec::new();
@@ -100,8 +101,13 @@ impl Images {
             }
         });
         if let Err(error) = self.transfer_chunks(layer, device, chunks, cause).await {
-            // Background work also fails for reasons that do not stop a read.
-            claim.error.send_replace((cause == Cause::Read).then(|| error.clone()));
+            // After any other failure, a read that has waited for this one tries by itself.
+            let is_final = match cause {
+                Cause::Read => matches!(error, Error::DiskFull(_)),
+                Cause::Retry(_) => true,
+                Cause::Prefetch | Cause::Completion => false,
+            };
+            claim.error.send_replace(is_final.then(|| error.clone()));
             return Err(error);
         }
         drop(claim);
@@ -117,7 +123,7 @@ impl Images {
         layer: &LazyLayer,
         device: &Arc<Device>,
         chunks: Vec<usize>,
-        cause: Cause,
+        cause: Cause<'_>,
     ) -> Result<(), Error> {
         let (store, shared) = (self.clone(), Arc::clone(device));
         let find = move || store.lazy().cache.missing(&shared, &chunks, &IMAGE_KEY);
@@ -126,27 +132,21 @@ impl Images {
         if missing.is_empty() {
             return Ok(());
         }
-        let hashes: Vec<[u8; 32]> = missing.iter().map(|at| device.chunk(*at).hash).collect();
         let bytes: u64 = missing.iter().map(|at| device.chunk(*at).len).sum();
-        let mut data = self.read_unpacked(layer, device, &missing).await.ok_or(Error::ShuttingDown);
-        for remote in self.remotes_of(layer) {
-            if data.is_err() {
-                data = remote.fetch(&hashes).await;
-            }
-        }
-        let data = data?;
+        let data = self.read_chunks(layer, device, &missing, cause).await?;
+        let is_read = matches!(cause, Cause::Read | Cause::Retry(_));
         let label = match cause {
-            Cause::Read => "read",
+            Cause::Read | Cause::Retry(_) => "read",
             Cause::Prefetch => "prefetch",
             Cause::Completion => "completion",
         };
         metrics::counter!(IMAGE_FETCHED_BYTES, "cause" => label).increment(bytes);
         let fetched = Arc::new((missing, data));
-        let mut retries = if cause == Cause::Read { DISK_FULL_RETRIES } else { 0 };
+        let mut retries = if is_read { DISK_FULL_RETRIES } else { 0 };
         loop {
             let room = self.make_cache_room(bytes).await;
             // A running sandbox may use the disk's reserve, as it does when it writes a file.
-            let _reservation = if cause == Cause::Read { room.unwrap_or_default() } else { room? };
+            let _reservation = if is_read { room.unwrap_or_default() } else { room? };
             let (store, device, fetched) = (self.clone(), Arc::clone(device), Arc::clone(&fetched));
             let write = move || store.lazy().cache.store(&device, &fetched.0, &fetched.1);
             let written =
@@ -159,6 +159,33 @@ impl Images {
                 tracing::warn!("a read of a lazily loaded image waits for disk space");
             }
             tokio::time::sleep(DISK_FULL_INTERVAL).await;
+        }
+    }
+
+    /// Reads chunks from an unpacked layer of this node, or else through the images that are in use.
+    async fn read_chunks(
+        &self,
+        layer: &LazyLayer,
+        device: &Device,
+        chunks: &[usize],
+        cause: Cause<'_>,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        let layers = match cause {
+            Cause::Retry(layers) => layers.iter().map(|layer| &**layer).collect(),
+            _ => vec![layer],
+        };
+        let mut remotes: Vec<Arc<Remote>> = Vec::new();
+        for layer in layers {
+            if let Some(data) = self.read_unpacked(layer, device, chunks).await {
+                return Ok(data);
+            }
+            remotes.extend(self.remotes_of(layer));
+        }
+        remotes.sort_by_cached_key(|remote| remote.is_failing());
+        let hashes: Vec<[u8; 32]> = chunks.iter().map(|at| device.chunk(*at).hash).collect();
+        match (cause, remotes.first()) {
+            (Cause::Read, Some(remote)) => remote.fetch_once(&hashes).await,
+            _ => Remote::fetch(&remotes, &hashes).await,
         }
     }
 
@@ -179,7 +206,7 @@ impl Images {
         boss_base::tasks::spawn_blocking(read_all).await.ok()?
     }
 
-    /// Returns the images through which to fetch a layer. Access is granted by image, not by hash.
+    /// Returns the images through which to fetch a layer, newest first. Access is granted by image, not by hash.
     fn remotes_of(&self, layer: &LazyLayer) -> Vec<Arc<Remote>> {
         let mut remotes = lock(&layer.state).remotes.clone();
         remotes.retain(|(image, _)| self.uses().is_in_use(image));
@@ -197,6 +224,6 @@ impl Images {
                 .push((layer.name.clone(), self.remote(latest.as_ref().unwrap_or(&layer.subject))));
             lock(&layer.state).remotes.extend(remotes.clone());
         }
-        remotes.into_iter().rev().take(REMOTES_MAX).map(|(_, remote)| remote).collect()
+        remotes.into_iter().rev().map(|(_, remote)| remote).collect()
     }
 }

@@ -17,8 +17,6 @@ const STREAK_MIN: u32 = 6;
 const GAP_CHUNKS_MAX: usize = 4;
 const READAHEAD_CHUNKS_MAX: usize = 256;
 const READAHEAD_BYTES_MAX: u64 = 8 << 20;
-/// The number of layers through which a file is requested. Each can take a minute to fail.
-const LAYERS_MAX: usize = 3;
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// A read that no source could serve. It returns its error when this value is dropped, so its pod
@@ -147,13 +145,15 @@ impl Images {
         }
         found.sort_by_cached_key(|(layer, ..)| std::cmp::Reverse(lock(&layer.state).last_used_s));
         let mut result = Err(Error::NotFound(miss.object.to_string()));
-        for (layer, device, missed) in found.iter().take(LAYERS_MAX) {
+        let layers: Vec<_> = found.iter().map(|(layer, ..)| Arc::clone(layer)).collect();
+        if let Some((layer, device, missed)) = found.first() {
             self.record_reads(device, missed.clone());
             let following = (missed.end..device.chunk_count()).map(|at| device.chunk(at).len);
             let chunks = lock(&layer.state).readahead.extend(missed.clone(), following);
             result = self.fetch_chunks(layer, device, chunks.collect(), Cause::Read).await;
-            if result.is_ok() {
-                break;
+            if !matches!(result, Ok(()) | Err(Error::DiskFull(_))) {
+                let (chunks, cause) = (missed.clone().collect(), Cause::Retry(&layers));
+                result = self.fetch_chunks(layer, device, chunks, cause).await;
             }
         }
         let waited = self.settings().clock.monotonic().saturating_sub(started_at);
@@ -163,8 +163,7 @@ impl Images {
             if self.settings().tasks.token().is_cancelled() {
                 return;
             }
-            self.report_failure(found.into_iter().map(|found| found.0).collect(), miss.pid, error)
-                .await;
+            self.report_failure(layers, miss.pid, error).await;
         }
         // If this fails, the next server reports the miss again.
         let _ = connection.answer(&miss, result.is_ok());

@@ -192,7 +192,9 @@ impl Builds {
         let image = if snapshots::name_of(&call.image).is_some() {
             self.fetch_snapshot(namespace, &call.image, &credentials).await?
         } else {
-            self.pull(namespace, call, &credentials).await?
+            let image = self.pull(namespace, call, &credentials).await?;
+            self.images.keep_build_login(&image.digest, &credentials);
+            image
         };
         if call.digest.is_empty() || call.digest == image.digest.as_str() {
             return Ok(image);
