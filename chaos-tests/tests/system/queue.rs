@@ -82,6 +82,18 @@ async fn after_a_restart_of_the_cluster_a_request_waits_for_the_agent_of_a_ready
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_that_is_reset_keeps_its_place_on_a_full_node() {
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let client = cluster.client(1);
+    let first = hibernation::start(&client, whole_node(&client, "first").await).await;
+    let waiting = queued(whole_node(&client, "waiting").await, v1::QueueRequest::default());
+    let waiting = Sandbox::create(&client, waiting).await.unwrap();
+    Bossctl::of(&cluster).succeed(&["reset", "first"]).await;
+    assert!(first.pod().await.is_err(), "the pod was not replaced");
+    assert!(queue::request(&waiting.pod().await.unwrap()).is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_borrower_hibernates_for_a_guaranteed_namespace_and_continues_afterwards() {
     let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
     let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };

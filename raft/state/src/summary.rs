@@ -86,6 +86,8 @@ pub struct PodSummary {
     pub has_network_groups: bool,
     /// Whether it has an expiry or a recovery policy.
     pub has_lifetime: bool,
+    /// Whether it is bound and is being reset or restored, or is unbound and replaces another pod.
+    pub is_in_reset: bool,
     /// Whether it is hibernated or moving, asks to be, or was created from a StorageSnapshot.
     pub uses_hibernation: bool,
     /// Whether it runs as the service account `default`.
@@ -174,6 +176,7 @@ impl PodSummary {
             has_own_network: network
                 .is_some_and(|network| network.mode == NetworkMode::Nat.as_str()),
             has_network_groups: network.is_some_and(|network| !network.groups.is_empty()),
+            is_in_reset: is_in_reset(pod),
             has_lifetime: spec.is_some_and(|spec| spec.expiry.is_some() || spec.recovery.is_some()),
             uses_hibernation: uses_hibernation(pod),
             uses_default_account: spec
@@ -328,6 +331,13 @@ fn is_unreported_or_succeeded(container: &ContainerStatus) -> bool {
         state.waiting.is_none()
             && state.terminated.as_ref().is_none_or(|ended| ended.exit_code == 0)
     })
+}
+
+fn is_in_reset(pod: &Pod) -> bool {
+    match &pod.spec {
+        Some(spec) if !spec.node_name.is_empty() => spec.recovery.iter().any(|policy| policy.reset),
+        _ => pod.status.as_ref().is_some_and(|status| !status.sandbox_uid.is_empty()),
+    }
 }
 
 fn uses_hibernation(pod: &Pod) -> bool {

@@ -13,7 +13,7 @@ use boss_proto::{
     v1::{self, Pod},
 };
 
-/// The annotation of a restored pod that names the node of the pod that it replaces.
+/// The annotation of a reset or restored pod that names the node of the pod that it replaces.
 pub const PREVIOUS_NODE: &str = "boss.dev/previous-node";
 /// The annotation of a recreated pod with 12 digits that change whenever its sandbox id does. MCP's
 /// name of the sandbox includes them.
@@ -89,6 +89,7 @@ pub fn derive(source: &Pod, derivation: Derivation) -> Pod {
     spec.ephemeral_containers.clear();
     // The value of its priority class may have changed.
     spec.priority = None;
+    let is_reset = spec.recovery.as_ref().is_some_and(|recovery| recovery.reset);
     let recovery = spec.recovery.take().map(|recovery| v1::Recovery {
         reset: false,
         storage_snapshot: String::new(),
@@ -96,7 +97,7 @@ pub fn derive(source: &Pod, derivation: Derivation) -> Pod {
     });
     spec.recovery = recovery.filter(|recovery| *recovery != v1::Recovery::default());
     if derivation == Derivation::Successor {
-        if snapshots::is_restoring(source) && !node.is_empty() {
+        if is_reset && !node.is_empty() {
             metadata.annotations.insert(PREVIOUS_NODE.to_owned(), node);
         }
         return pod;

@@ -104,6 +104,14 @@ pub fn can_hibernate(view: &View, record: &Record) -> bool {
     check() == Some(true)
 }
 
+/// Whether neither the pod, nor its node, nor another pod prevents its hibernation.
+pub fn is_hibernation_supported(view: &View, record: &Record) -> bool {
+    let spec = record.pod().and_then(|pod| pod.spec.as_ref());
+    spec.is_some_and(|spec| hibernation::obstacle(spec).is_none())
+        && can_hibernate(view, record)
+        && crate::pods::shared_network_obstacle(view, record).is_none()
+}
+
 /// Explains that only the pod's node still has the snapshot that its files are on top of.
 pub fn deleted_image(view: &View, record: &Record) -> Option<String> {
     let mut names = boss_proto::snapshots::used_by(record.pod()?.spec.as_ref()?);

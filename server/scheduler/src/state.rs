@@ -11,7 +11,7 @@ use std::{
 };
 
 use boss_proto::{
-    ids::NodeName, key::Key, kind::Kind, limits::COMMAND_OPERATIONS_MAX, snapshots, v1::PodSpec,
+    ids::NodeName, key::Key, kind::Kind, limits::COMMAND_OPERATIONS_MAX, v1::PodSpec,
 };
 use boss_raft_state::{
     Record, View,
@@ -218,7 +218,7 @@ impl SchedulerState {
     ) -> Result<Placement, Unschedulable> {
         let pod = &pending.record;
         if let Some(placement) =
-            node_of_restore(pod).and_then(|node| place_on(&mut self.cluster, pod, node))
+            node_of_reset(pod).and_then(|node| place_on(&mut self.cluster, pod, node))
         {
             return Ok(placement);
         }
@@ -429,7 +429,7 @@ impl SchedulerState {
             // The pod is assumed, so this event predates its binding, whose event will follow.
             return None;
         }
-        if let Some(node) = node_of_restore(record).or_else(|| moves::reserved_target(record)) {
+        if let Some(node) = node_of_reset(record).or_else(|| moves::reserved_target(record)) {
             self.cluster.reserve(record.clone(), node, String::new());
         }
         freed
@@ -448,12 +448,12 @@ fn is_blocked_by_anti_affinity(no_fit: &NoFit) -> bool {
     reasons.into_iter().any(|reason| matches!(reason, Rejected::ExistingPodAntiAffinity { .. }))
 }
 
-/// Returns the node whose resources a restore holds: from when the old pod has stopped until its
+/// Returns the node whose resources a reset or a restore holds: from when the old pod has stopped until its
 /// successor has been tried there. That node also has the sandbox's command records.
-fn node_of_restore(record: &Record) -> Option<NodeName> {
-    let summary = record.pod_summary().filter(|pod| pod.uses_snapshot && !pod.is_terminating)?;
+fn node_of_reset(record: &Record) -> Option<NodeName> {
+    let summary = record.pod_summary().filter(|pod| pod.is_in_reset && !pod.is_terminating)?;
     record.inspect_pod(|pod| match &summary.node {
-        Some(node) => (snapshots::is_restoring(pod) && is_halted(pod)).then(|| node.clone()),
+        Some(node) => is_halted(pod).then(|| node.clone()),
         None => {
             // Unlike the annotation, the sandbox id can only come from the leader.
             pod.status

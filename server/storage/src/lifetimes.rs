@@ -11,8 +11,10 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{
+    annotations::E2B_SANDBOX,
+    hibernation,
     ids::Uid,
-    intent::RunState,
+    intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
     lifetime::{self, ExpiryAction},
@@ -32,6 +34,7 @@ use boss_server_controller::{
 };
 use boss_server_objects::{
     derived_pod::{self, restore_blocker},
+    moves::is_hibernation_supported,
     scan::scan,
     snapshots::{
         lookup,
@@ -151,8 +154,15 @@ impl Lifetimes {
             }
             // A concurrent extension makes the write fail, which keeps the pod.
             PodAction::Expire(action) => match action.run_state() {
+                Some(RunState::Suspended) if pauses_on_disk(view, record, pod) => {
+                    set_run_state(record, pod, RunState::Hibernated)
+                }
                 Some(state) => set_run_state(record, pod, state),
-                None => Write::delete_unchanged(record),
+                None => {
+                    let admitted = self.admission.check_delete(view, record);
+                    self.unless_refused(record, admitted, now_ms)?;
+                    Write::delete_unchanged(record)
+                }
             },
             PodAction::StopForReset => {
                 // A pod whose successor would be rejected keeps running.
@@ -178,7 +188,12 @@ impl Lifetimes {
                         self.recreate_write(view, record, restore_cause, now_ms)?
                             .with_state("", status)
                     }
-                    None => self.recreate_write(view, record, cause, now_ms)?,
+                    None => {
+                        let write = self.recreate_write(view, record, cause, now_ms)?;
+                        // This shows the scheduler that the leader has created the pod.
+                        let uid = write.created_uid()?.to_owned();
+                        write.with_sandbox_uid(&uid)
+                    }
                 }
             }
         };
@@ -200,17 +215,26 @@ impl Lifetimes {
             self.report_rejection(old, &reason, now_ms);
             return None;
         }
-        match self.admission.create(view, plan::successor(old.pod()?, cause, now_ms).into()) {
-            Ok(write) => Some(write.replace_if_unchanged(old)),
+        let admitted =
+            self.admission.create(view, plan::successor(old.pod()?, cause, now_ms).into());
+        Some(self.unless_refused(old, admitted, now_ms)?.replace_if_unchanged(old))
+    }
+
+    /// Returns the result of admission, or schedules another attempt.
+    fn unless_refused<T>(
+        &mut self,
+        record: &Record,
+        admitted: Result<T, Refusal>,
+        now_ms: u64,
+    ) -> Option<T> {
+        match admitted {
+            Ok(value) => return Some(value),
             Err(Refusal::WebhookPending { retry_after_ms, .. }) => {
-                self.schedule(old, now_ms + u64::from(retry_after_ms));
-                None
+                self.schedule(record, now_ms + u64::from(retry_after_ms));
             }
-            Err(refusal) => {
-                self.report_rejection(old, &refusal.to_string(), now_ms);
-                None
-            }
+            Err(refusal) => self.report_rejection(record, &refusal.to_string(), now_ms),
         }
+        None
     }
 
     fn report_rejection(&mut self, record: &Record, reason: &str, now_ms: u64) {
@@ -229,18 +253,11 @@ impl Lifetimes {
             PodAction::Recreate(cause) => {
                 let view = self.leader.view();
                 let Some(new) = view.get(&record.key) else { return };
-                let snapshot =
-                    new.pod().and_then(boss_proto::hibernation::restored_from).and_then(|name| {
-                        let snapshot = view.get(&Key::new(
-                            Kind::StorageSnapshot,
-                            &*record.key.namespace,
-                            name,
-                        ))?;
-                        Some((
-                            name,
-                            boss_proto::v1::StorageSnapshot::from_object(&snapshot.object)?,
-                        ))
-                    });
+                let snapshot = new.pod().and_then(hibernation::restored_from).and_then(|name| {
+                    let snapshot =
+                        view.get(&Key::new(Kind::StorageSnapshot, &*record.key.namespace, name))?;
+                    Some((name, boss_proto::v1::StorageSnapshot::from_object(&snapshot.object)?))
+                });
                 let loss = match snapshot {
                     Some((name, snapshot)) => {
                         let age_ms = self
@@ -365,6 +382,14 @@ fn unusable_snapshot<'r>(view: &View, record: &'r Record) -> Option<&'r str> {
             .and_then(|snapshot| PodSnapshot::from_object(&snapshot.object))
             .is_none_or(|snapshot| !Phase::of(snapshot).is_usable())
     })
+}
+
+/// Whether an expiry hibernates the pod instead of suspending it. In E2B, a paused sandbox holds no memory.
+fn pauses_on_disk(view: &View, record: &Record, pod: &Pod) -> bool {
+    record.metadata().annotations.contains_key(E2B_SANDBOX)
+        && PodPhase::of(pod) == PodPhase::Running
+        && hibernation::failure(pod).is_none()
+        && is_hibernation_supported(view, record)
 }
 
 fn set_run_state(record: &Record, pod: &Pod, state: RunState) -> Write {

@@ -3,6 +3,7 @@
 use boss_proto::v1;
 use boss_raft_state::ApplyVersion;
 use boss_server_access::error::Refusal;
+use boss_server_objects::derived_pod::PREVIOUS_NODE;
 
 use super::{Handler, Request};
 use crate::{Report, validate::pod};
@@ -95,6 +96,12 @@ fn mark_init_containers(version: ApplyVersion, old: Option<&v1::Pod>, pod: &mut 
 
 /// Keeps the fields that admission and binding have set, which manifests omit.
 fn keep_server_fields(old: &v1::Pod, pod: &mut v1::Pod) {
+    // The scheduler reserves that node for the pod.
+    if let Some((metadata, stored)) = pod.metadata.as_mut().zip(old.metadata.as_ref()) {
+        metadata.annotations.remove(PREVIOUS_NODE);
+        let stored = stored.annotations.get_key_value(PREVIOUS_NODE);
+        metadata.annotations.extend(stored.map(|(key, node)| (key.clone(), node.clone())));
+    }
     let (Some(old), Some(spec)) = (&old.spec, &mut pod.spec) else { return };
     for (value, stored) in [
         (&mut spec.node_name, &old.node_name),

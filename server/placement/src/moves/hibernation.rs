@@ -14,7 +14,7 @@ use boss_proto::{
 };
 use boss_raft_state::{Record, View};
 use boss_server_controller::Write;
-use boss_server_objects::{moves::can_hibernate, pods, uses};
+use boss_server_objects::{moves::is_hibernation_supported, uses};
 
 use super::{
     RETRY_MS,
@@ -55,7 +55,7 @@ pub(super) fn next_step(
     if at_ms > now_ms {
         return Some(MoveStep::Wait(at_ms));
     }
-    if !is_supported(view, record) || is_reached_by_address(view, record) {
+    if !is_hibernation_supported(view, record) || is_reached_by_address(view, record) {
         return Some(MoveStep::Wait(now_ms + IDLE_RETRY_MS));
     }
     let note = Note::normal(
@@ -169,13 +169,6 @@ pub(super) fn report_upload_failure(pod: &Pod, problem: &str) -> Option<MoveStep
         .then(|| MoveStep::Update(Box::new(reported), Some(note)))
 }
 
-pub(super) fn is_supported(view: &View, record: &Record) -> bool {
-    let spec = record.pod().and_then(|pod| pod.spec.as_ref());
-    spec.is_some_and(|spec| hibernation::obstacle(spec).is_none())
-        && can_hibernate(view, record)
-        && pods::shared_network_obstacle(view, record).is_none()
-}
-
 /// Whether others connect to the pod's address. Their packets wake a suspended pod, but a hibernated
 /// one has no address.
 pub(super) fn is_reached_by_address(view: &View, record: &Record) -> bool {
@@ -201,6 +194,6 @@ pub(crate) fn hibernate_victim(view: &View, victim: &Record) -> Option<Write> {
         && hibernation::run_state(pod) != Some(RunState::Stopped)
         && !hibernation::frees_resources(pod);
     let has_failed = hibernation::failure(pod).is_some();
-    (is_allowed && is_running && !has_failed && is_supported(view, record))
+    (is_allowed && is_running && !has_failed && is_hibernation_supported(view, record))
         .then(|| Write::update(record, hibernated_for(pod, Cause::Eviction)))
 }

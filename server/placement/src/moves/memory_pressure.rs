@@ -18,9 +18,10 @@ use boss_server_controller::{
     events::{EventType, NewEvent, Recorder, reference},
     was_written,
 };
+use boss_server_objects::moves::is_hibernation_supported;
 use boss_server_sessions::Sessions;
 
-use super::hibernation::{hibernated_for, is_reached_by_address, is_supported};
+use super::hibernation::{hibernated_for, is_reached_by_address};
 use crate::place_on_create::PlaceOnCreate;
 
 /// The prefix of the IDs of this controller's moves.
@@ -90,7 +91,8 @@ fn find_victim<'v>(
     let is_moving =
         hibernation::active_move(pod).is_some() || hibernation::move_request(pod).is_some();
     let is_own = record.metadata().uid == victim.uid && record.bound_to().as_ref() == Some(node);
-    let is_allowed = hibernation::is_allowed_under_pressure(pod) && is_supported(view, record);
+    let is_allowed =
+        hibernation::is_allowed_under_pressure(pod) && is_hibernation_supported(view, record);
     (is_own && is_running && !is_moving && is_allowed).then_some(record)
 }
 
