@@ -162,6 +162,7 @@ impl Change {
         let operation = self.target.verb;
         context.evaluate_policies(PolicyRequest { operation, key, object: Some(object), old })?;
         context.check_validating_webhooks(operation, key, object, old)?;
+        context.check_implied_deletion(key, old, object)?;
         context.check_successor(old, object)?;
         self.notes = context.notes.take();
         Ok(())

@@ -10,16 +10,17 @@ use boss_proto::{
     lifetime::{
         self, EXPIRY_SECONDS_MAX, ExpiryAction, RECOVERY_SECONDS_MAX, RecoveryPolicy, expires_at_ms,
     },
+    object::Resource,
     pod_restart,
     quantity::MilliCpu,
     snapshots,
-    v1::{Expiry, Pod, PodSpec},
+    v1::{Expiry, Object, Pod, PodSpec},
 };
 use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 use boss_server_objects::snapshots::rollback::ROLLBACK;
 
-use super::{AdmissionContext, Report};
+use super::{AdmissionContext, Report, policies::PolicyRequest};
 
 /// The latest time that RFC 3339 can represent.
 const UNIX_SECONDS_MAX: i64 = 253_402_300_799;
@@ -46,14 +47,35 @@ impl AdmissionContext<'_> {
         stored: &Pod,
         pod: &Pod,
     ) -> Result<(), Refusal> {
-        let deadlines = |pod: &Pod| pod.spec.as_ref().map(DataLossDeadlines::from_spec);
-        let (Some(before), Some(after)) = (deadlines(stored), deadlines(pod)) else {
+        if !loses_data_sooner(stored, pod) {
             return Ok(());
-        };
-        let is_sooner =
-            after.deleted_ms < before.deleted_ms || after.recreated_s < before.recreated_s;
-        if is_sooner { self.authorize(&Attributes::for_object("delete", key)) } else { Ok(()) }
+        }
+        self.authorize(&Attributes::for_object("delete", key))
     }
+
+    /// Submits such a change to the policies and webhooks on deletion too, as a dry run.
+    pub(super) fn check_implied_deletion(
+        &self,
+        key: &Key,
+        old: Option<&Object>,
+        object: &Object,
+    ) -> Result<(), Refusal> {
+        let pods = old.and_then(Pod::from_object).zip(Pod::from_object(object));
+        if !pods.is_some_and(|(stored, pod)| loses_data_sooner(stored, pod)) {
+            return Ok(());
+        }
+        let operation = boss_policy::Operation::Delete;
+        self.evaluate_policies(PolicyRequest { operation, key, object: None, old })?;
+        let dry_run = AdmissionContext { dry_run: true, request_id: None, ..*self };
+        dry_run.check_delete_webhooks(key, false, None)
+    }
+}
+
+fn loses_data_sooner(stored: &Pod, pod: &Pod) -> bool {
+    let deadlines = |pod: &Pod| pod.spec.as_ref().map(DataLossDeadlines::from_spec);
+    deadlines(stored).zip(deadlines(pod)).is_some_and(|(before, after)| {
+        after.deleted_ms < before.deleted_ms || after.recreated_s < before.recreated_s
+    })
 }
 
 /// The deadlines at which a pod is deleted or recreated, and so loses its data. The maximum value

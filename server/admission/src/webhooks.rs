@@ -65,7 +65,7 @@ impl AdmissionContext<'_> {
         once::record(object, &mutators);
         let Some(mut review) = self.review_change(verb, key, old) else { return Ok(false) };
         if verb == Verb::Create {
-            review.matches.retain(|found| !mutators.contains(&found.id()));
+            review.repeated.clone_from(&mutators);
         }
         if review.matches.is_empty() {
             return Ok(false);

@@ -119,19 +119,51 @@ class Webhooks(Case):
             pod = self.cli("bossctl", "run -d --pool p")
             self.assertEqual(self.cli("bossctl", f"exec {pod} -- printenv INJECTED"), answer)
             self.assertEqual(call("GET", f"{self.core}/pods/{pod}")["metadata"]["annotations"]["boss.dev/claim"], start)
-        # A webhook does not see the copies of a pod that it has changed, but one that is added later does.
+        # Each copy gets its own value, and a webhook that is added later applies too.
         value[0] = "third"
         self.install("mutating", self.webhook(lambda _: add("/spec/containers/0/workingDir", "/etc"), "pods", "CREATE"))
         forks = self.cli("bossctl", f"fork {pod} --count 2").split()
         self.cli("bossctl", f"reset {pod}")
         for name in [pod, *forks]:
             seen = [self.cli("bossctl", f"exec {name} -- {command}") for command in ["printenv INJECTED", "pwd"]]
-            self.assertEqual(seen, ["second", "/etc"])
+            self.assertEqual(seen, ["third", "/etc"])
 
         self.install("validating", self.webhook(deny, "pods pods/exec", "CREATE CONNECT"))
         for line in ["run -d --pool p", f"fork {pod}", f"run -d {IMAGE}", f"cp {__file__} {pod}:/tmp/a", f"exec {pod} -- id"]:
             self.assertIn("denied the request: no", self.cli("bossctl", line, fails=True))
         self.assertIn(["id"], [seen["object"].get("command") for seen in self.seen])
+
+    def test_a_fork_gets_new_values_from_an_injector_but_no_second_sidecar(self) -> None:
+        def injector(request: Json) -> Json:
+            spec, env = request["object"]["spec"], [{"name": "POD", "value": request["name"]}]
+            main, *others = spec["containers"]
+            main = main | {"env": main.get("env", []) + env, "args": [*main.get("args", []), "1"]}
+            sidecar = pod_spec()["containers"][0] | {"name": "proxy", "env": env}
+            volumes = [*spec.get("volumes", []), {"name": "cache", "emptyDir": {}}]
+            return add("/spec", spec | {"containers": [main, *others, sidecar], "volumes": volumes})
+
+        self.install("mutating", self.webhook(injector, "pods", "CREATE"))
+        self.cli("bossctl", f"run -d --name source --stop-timeout 0 {IMAGE} sleep 600")
+        fork = self.cli("bossctl", "fork source")
+        source, copy = (call("GET", f"{self.core}/pods/{name}")["spec"] for name in ("source", fork))
+        self.assertEqual([container["env"] for container in copy["containers"]], [[{"name": "POD", "value": fork}]] * 2)
+        self.assertEqual((copy["volumes"], copy["containers"][0]["args"]), (source["volumes"], source["containers"][0]["args"]))
+
+    def test_a_webhook_on_pods_sees_resizes_and_every_way_to_lose_the_files(self) -> None:
+        self.cli("bossctl", f"run -d --name kept --stop-timeout 0 {IMAGE} sleep 600")
+        self.cli("bossctl", "snapshot create kept saved")
+        guard = self.install("validating", self.webhook(deny, "pods", "UPDATE"))
+        self.assertIn("denied the request: no", self.cli("bossctl", "resize kept --memory 128Mi", fails=True))
+        call("DELETE", guard)
+
+        guard = self.install("validating", self.webhook(deny, "pods", "DELETE"))
+        for line in ["reset kept", "snapshot restore kept saved", "extend --exact kept 1s"]:
+            self.assertIn("denied the request: no", self.cli("bossctl", line, fails=True))
+        call("POST", f"{self.core}/pods", named("expires", spec=pod_spec() | {"expiry": {"afterSeconds": 1}}))
+        until(lambda: "denied the request: no" in str(call("GET", f"{self.core}/events")))
+        self.assertNotIn("deletionTimestamp", call("GET", f"{self.core}/pods/expires")["metadata"])
+        call("DELETE", guard)
+        until(lambda: send("GET", f"{self.core}/pods/expires").code == 404)
 
 
 class FastSandbox(Case):

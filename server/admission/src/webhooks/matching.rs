@@ -106,12 +106,15 @@ pub(super) fn find<'v>(
         return matches;
     }
     let versions = Version::all(view, kind);
+    // Unlike in Kubernetes, a webhook that restricts the resources of pods must not miss a resize.
+    let includes_resource = subresource == crate::resize::SUBRESOURCE;
     for record in configurations(view) {
         for webhook in webhooks_of(record) {
             let matched = versions.iter().filter(|version| {
                 webhook.rules.iter().any(|rule| {
                     contains(&rule.operations, operation.as_str())
-                        && matches_resource(rule, kind, version, subresource)
+                        && (matches_resource(rule, kind, version, subresource)
+                            || (includes_resource && matches_resource(rule, kind, version, "")))
                 })
             });
             let versions: Vec<Version> = matched.cloned().collect();

@@ -1,6 +1,6 @@
 //! Submits one request to its webhooks: builds each `AdmissionReview` and applies the response.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use boss_policy::Outcome;
 use boss_proto::{
@@ -24,6 +24,7 @@ use super::{
     calls::{Call, Calls, pending, try_all},
     copy_registry_fields,
     matching::{self, MUTATING, Match, Operation, VALIDATING},
+    once,
     response::AdmissionResponse,
     token_volume,
     versions::Version,
@@ -37,6 +38,8 @@ pub(super) struct Review<'a> {
     pub(super) operation: Operation,
     pub(super) subresource: &'static str,
     pub(super) matches: Vec<Match<'a>>,
+    /// The webhooks that have changed the pod from which this one is derived.
+    pub(super) repeated: BTreeSet<String>,
     pub(super) bindings: Vec<Binding<'a>>,
     pub(super) calls: Option<&'a Calls>,
     pub(super) dry_run: bool,
@@ -71,6 +74,7 @@ impl<'a> Review<'a> {
             operation,
             subresource,
             matches,
+            repeated: BTreeSet::new(),
             bindings,
             calls: None,
             dry_run: false,
@@ -191,6 +195,9 @@ impl<'a> Review<'a> {
         }
         if patched.key().as_ref() != Some(self.key) {
             return Err(failed("it changes the name or the namespace"));
+        }
+        if self.repeated.contains(&found.id()) {
+            patched = once::with_new_values(object, &patched);
         }
         let mut result = patched.clone();
         copy_registry_fields(self.view, object, &mut result);
