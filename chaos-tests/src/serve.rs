@@ -33,6 +33,12 @@ impl Serve {
         Self { bossctl, args, running, variables }
     }
 
+    /// What it has written to standard error so far.
+    #[must_use]
+    pub fn stderr(&self) -> String {
+        self.running.stderr()
+    }
+
     /// The base URL of the APIs.
     #[must_use]
     pub fn url(&self) -> &str {

@@ -557,7 +557,8 @@ impl Client {
         self.shared.observe_revision(revision);
     }
 
-    pub(crate) fn warn(&self, warnings: &[String]) {
+    /// Passes warnings to [`Config::on_warning`], like those of a server.
+    pub fn warn(&self, warnings: &[String]) {
         self.shared.warn(warnings);
     }
 

@@ -140,13 +140,15 @@ fn file_operations_outlive_the_agent_and_the_server() {
 }
 
 #[test]
-fn a_request_that_names_its_image_in_metadata_never_gets_the_default_one() {
+fn a_request_that_names_an_image_in_metadata_gets_it_or_causes_a_warning() {
     in_network_namespace(async || {
         let (cluster, serve) = start(1).await;
         let create = "import e2b, sys; print(e2b.Sandbox.create(metadata={'rl/image': sys.argv[1]}).sandbox_id)";
         let python = client(&cluster, "python", serve.e2b_variables());
-        let refused = python.run(&["-c", create, "localhost/task:1"]).await;
-        assert!(refused.code != 0 && refused.stderr.contains("--e2b-image-key"), "{refused:?}");
+        python.succeed(&["-c", create, "localhost/task:1"]).await;
+        let has_warned =
+            async || wait::holds(serve.stderr().contains("--e2b-image-key"), "not yet");
+        cluster.wait("serve logs a warning", has_warned).await;
         serve.kill();
 
         let serve = Serve::start(

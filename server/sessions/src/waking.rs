@@ -7,6 +7,7 @@ use boss_proto::{
     commands::NOT_RUNNING,
     hibernation::{self, Availability, MovePhase},
     ids::Uid,
+    inodes,
     intent::RunState,
     key::Key,
     kind::Kind,
@@ -58,9 +59,10 @@ impl IfHibernated {
             {
                 false
             }
-            // E2B's pause lifts the timeout, and only its resume sets a new one.
+            // E2B's pause lifts the timeout, and only its resume sets a new one. An idle sandbox has none.
             Self::Wake => {
                 hibernation::annotation(pod, boss_proto::annotations::E2B_SANDBOX).is_none()
+                    || inodes::automatic_cause(pod) == Some(inodes::Cause::Idle)
             }
             Self::Resume => true,
             Self::Fail => false,

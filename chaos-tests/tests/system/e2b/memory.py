@@ -25,5 +25,26 @@ class Memory(unittest.TestCase):
         self.addCleanup(restored.kill)
         self.assertEqual([copy.run_code("kept").text for copy in [box, fork, restored]], ["42"] * 3)
 
+    def test_a_snapshot_of_the_file_system_has_no_processes(self):
+        box = Sandbox.create()
+        self.addCleanup(box.kill)
+        box.commands.run("touch file; exec sleep 7777", background=True, timeout=0).disconnect()
+        copy = Sandbox.create(box.create_snapshot(mode="filesystem").snapshot_id)
+        self.addCleanup(copy.kill)
+        self.assertNotIn("7777", copy.commands.run("cat /proc/[0-9]*/cmdline; true").stdout)
+
+    def test_a_sandbox_that_pauses_by_itself_frees_its_memory(self):
+        for auto_resume in (False, True):
+            box = Sandbox.create(timeout=60, lifecycle={"on_timeout": "pause", "auto_resume": auto_resume})
+            self.addCleanup(box.kill)
+            box.run_code("kept = 42")
+            box.set_timeout(1)
+            condition = "--for=jsonpath={.status.sandboxState}=Hibernated"
+            subprocess.check_output([os.environ["BOSSCTL"], "wait", f"pod/{box.sandbox_id}", condition, "--timeout=60s"])
+            self.assertEqual(box.get_info().state, e2b.SandboxState.PAUSED)
+            if not auto_resume:
+                box.connect()
+            self.assertEqual(box.run_code("kept").text, "42")
+
 
 unittest.main()

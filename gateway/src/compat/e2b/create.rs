@@ -103,7 +103,9 @@ impl Request {
         let auto_resumes = self.auto_resume.as_ref().is_some_and(|auto_resume| auto_resume.enabled);
         let action = match (self.auto_pause == Some(true), self.auto_pause_memory != Some(false)) {
             (true, true) if auto_resumes => {
-                spec.idle = Some(v1::IdlePolicy { after_seconds, ..v1::IdlePolicy::default() });
+                // Like any other pause, this one frees the memory where the node can do that.
+                let (hibernate_after_seconds, cpu) = (1, String::new());
+                spec.idle = Some(v1::IdlePolicy { after_seconds, hibernate_after_seconds, cpu });
                 return Ok(());
             }
             _ if auto_resumes => {
@@ -134,7 +136,10 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
     let mut request: Request = body::json(body).await?;
     request.check()?;
     let metadata = request.metadata.get_or_insert_default();
-    request.template_id = image_key::select(call.api.settings(), &request.template_id, metadata)?;
+    let (selected, warning) =
+        image_key::select(call.api.settings(), &request.template_id, metadata)?;
+    request.template_id = selected;
+    call.caller.client.warn(warning.as_slice());
     let (image, mut template) = templates::resolve(call, &request.template_id).await?;
     template.cpus = request.cpu_count.or(template.cpus);
     template.memory_mib = request.memory_mb.or(template.memory_mib);

@@ -10,16 +10,16 @@ use super::templates::DEFAULT_TEMPLATES;
 /// The value of the setting with which metadata never refers to the sandbox's image.
 const NONE: &str = "none";
 
-/// Returns the template or image to start. Rejects a request that seems to name an image and would
-/// get the default one, in which its task would fail without an error.
+/// Returns the template or image to start, and a warning if the request seems to name an image and
+/// gets the default one. Metadata is free text in E2B, so that is no error.
 pub(super) fn select(
     settings: &Settings,
     template: &str,
     metadata: &BTreeMap<String, String>,
-) -> Result<String, String> {
+) -> Result<(String, Option<String>), String> {
     let configured = settings.e2b_image_key.as_deref();
     if configured == Some(NONE) {
-        return Ok(template.to_owned());
+        return Ok((template.to_owned(), None));
     }
     let is_default = DEFAULT_TEMPLATES.contains(&template);
     if let Some((key, image)) = configured.and_then(|key| metadata.get_key_value(key)) {
@@ -29,19 +29,19 @@ pub(super) fn select(
         if !is_default && image != template {
             return Err(format!("metadata.{key}: differs from templateID; omit one of them"));
         }
-        return Ok(image.clone());
+        return Ok((image.clone(), None));
     }
     let ignored = metadata.iter().find(|(key, value)| {
         is_default && **value != settings.e2b_image && names_image(key, value)
     });
-    match ignored {
-        None => Ok(template.to_owned()),
-        Some((key, _)) => Err(format!(
-            "metadata.{key}: names an image, but the sandbox would get the default one; set \
-             `bossctl serve --e2b-image-key` or the servers' compat.e2b_image_key to {key:?} to \
+    let warning = ignored.map(|(key, _)| {
+        format!(
+            "the metadata {key:?} seems to name an image, but the sandbox gets the default one; set \
+             `bossctl serve --e2b-image-key` or the servers' compat.e2b_image_key to that key to \
              use it, or to {NONE:?} to ignore it"
-        )),
-    }
+        )
+    });
+    Ok((template.to_owned(), warning))
 }
 
 /// Values such as `avatar` and `cat.png` are valid references too, so one without a tag or digest
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_in_metadata_is_used_or_rejected_but_not_ignored() {
+    fn an_image_in_metadata_is_not_ignored_silently() {
         for (configured, template, key, value, expected) in [
             (Some("env"), "base", "env", "task:1", Some("task:1")),
             (Some("env"), "task:1", "env", "task:1", Some("task:1")),
@@ -92,7 +92,7 @@ mod tests {
             let selected =
                 select(&settings, template, &[(key.to_owned(), value.to_owned())].into());
             assert_eq!(
-                selected.ok().as_deref(),
+                selected.ok().filter(|(_, warning)| warning.is_none()).unzip().0.as_deref(),
                 expected,
                 "{configured:?} {template} {key}={value}"
             );

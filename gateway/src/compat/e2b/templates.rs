@@ -133,6 +133,7 @@ async fn publish(
     call: &RestRequest,
     sandbox: &Sandbox,
     published: &TemplateMetadata,
+    memory: bool,
 ) -> Result<String, Problem> {
     let clock = call.api.clock();
     let id = pods::derived_name("t", &format!("{}/{}", clock.random_u64(), clock.random_u64()));
@@ -145,7 +146,7 @@ async fn publish(
         ttl: Some(std::time::Duration::from_secs(3_600)),
         ..Default::default()
     };
-    match sandbox.snapshot(&id, SnapshotOptions { memory: true, ..options.clone() }).await {
+    match sandbox.snapshot(&id, SnapshotOptions { memory, ..options.clone() }).await {
         Err(error) if super::sandboxes::lacks_memory_snapshots(&error) => {
             sandbox.snapshot(&id, options).await?
         }
@@ -191,9 +192,7 @@ pub(super) async fn snapshot(call: &RestRequest, id: &str, body: Body) -> Reply 
     #[serde(default, deny_unknown_fields)]
     struct Request {
         name: Option<String>,
-        /// Ignored: the sandbox class decides whether memory is saved.
-        #[serde(rename = "memory")]
-        _memory: Option<bool>,
+        memory: Option<bool>,
     }
     let request: Request = body::json(body).await?;
     request.name.as_deref().map_or(Ok(()), check_name)?;
@@ -205,7 +204,7 @@ pub(super) async fn snapshot(call: &RestRequest, id: &str, body: Body) -> Reply 
         template: Template { env, ..found.record.template },
         build_id: String::new(),
     };
-    let id = publish(call, &found.sandbox, &published).await?;
+    let id = publish(call, &found.sandbox, &published, request.memory != Some(false)).await?;
     Ok(body::reply(StatusCode::CREATED, &json!({ "snapshotID": id, "names": published.names })))
 }
 

@@ -10,6 +10,8 @@ use super::validate_id;
 use crate::compat::e2b::{Problem, templates::Template, tokens::Defaults};
 
 const STEPS_MAX: usize = 500;
+/// The length of a path. `ENV A=$A$A` grows exponentially.
+const EXPANDED_BYTES_MAX: usize = 4_096;
 /// Starts the comment before the instructions of each step. Its number and its text follow.
 const STEP_COMMENT: &str = "# step ";
 /// The name of an uploaded archive in the context directory that is named after its hash.
@@ -145,8 +147,8 @@ pub(super) fn step_at(dockerfile: &str, line: u32) -> (&str, &str) {
 struct Writer {
     text: String,
     defaults: Defaults,
-    /// The variables that `ENV` has set.
-    variables: BTreeSet<String>,
+    /// The variables that `ENV` has set, with their values unless those depend on the base image.
+    variables: BTreeMap<String, Option<String>>,
 }
 
 /// Quotes a value in which `$NAME` is expanded.
@@ -179,7 +181,7 @@ impl Writer {
         self.run_as_root("", &["sh", "-c", ": add the default user"]);
         for (name, value) in env {
             self.line(format!("ENV {}={}", literal(&name), literal(&value)));
-            self.variables.insert(name);
+            self.variables.insert(name, Some(value));
         }
         self.enter_workdir();
     }
@@ -195,7 +197,7 @@ impl Writer {
         self.line(format!("USER {}", literal(&user)));
         for (name, value) in (Defaults { user, ..Defaults::default() }).command(Vec::new(), "").env
         {
-            if !self.variables.contains(&name) {
+            if !self.variables.contains_key(&name) {
                 self.line(format!("ARG {name}={}", literal(&value)));
             }
         }
@@ -204,6 +206,40 @@ impl Writer {
     fn enter_workdir(&mut self) {
         self.log_in("");
         self.line(format!("WORKDIR {}", literal(&self.defaults.resolve(""))));
+    }
+
+    /// Replaces `$NAME` and `${NAME}`. Returns `None` if a value is unknown, or the result too long.
+    fn expand(&self, text: &str) -> Option<String> {
+        let login = BTreeMap::from_iter(self.defaults.command(Vec::new(), "").env);
+        let mut parts = text.split('$');
+        let mut expanded = parts.next()?.to_owned();
+        for part in parts {
+            let is_other = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+            let (name, rest) = match part.strip_prefix('{') {
+                Some(inner) => inner.split_once('}')?,
+                None => part.split_at(part.find(is_other).unwrap_or(part.len())),
+            };
+            expanded += match self.variables.get(name) {
+                _ if name.is_empty() => "$",
+                Some(value) => value.as_ref()?,
+                None => login.get(name)?,
+            };
+            expanded += rest;
+            if expanded.len() > EXPANDED_BYTES_MAX {
+                return None;
+            }
+        }
+        Some(expanded)
+    }
+
+    /// Expands an argument that becomes a setting of the template, outside of the build.
+    fn require_known(&self, text: &str) -> Result<String, Problem> {
+        self.expand(text).ok_or_else(|| {
+            format!(
+                "args: cannot expand {text:?}; use only $NAME or ${{NAME}} of an earlier ENV step"
+            )
+            .into()
+        })
     }
 
     fn step(&mut self, step: &TemplateStep) -> Result<(), Problem> {
@@ -217,26 +253,29 @@ impl Writer {
                 self.log_in("");
                 for [name, value] in step.args.as_chunks::<2>().0 {
                     self.line(format!("ENV {}={}", literal(name), quote(value)));
-                    self.variables.insert(name.clone());
+                    self.variables.insert(name.clone(), self.expand(value));
                 }
             }
             "WORKDIR" => {
-                self.defaults.workdir = self.defaults.resolve(arg(0));
+                self.defaults.workdir = self.defaults.resolve(&self.require_known(arg(0))?);
                 self.enter_workdir();
             }
             "USER" => {
-                if !["root", "user"].contains(&arg(0)) {
-                    self.run_as_root("", &["sh", "-c", USER_SCRIPT, "-", arg(0)]);
+                let user = self.require_known(arg(0))?;
+                if !["root", "user"].contains(&&*user) {
+                    self.run_as_root("", &["sh", "-c", USER_SCRIPT, "-", &user]);
                 }
                 // Keep the working directory, even if it was the previous user's home.
                 self.defaults.workdir = self.defaults.resolve("");
-                arg(0).clone_into(&mut self.defaults.user);
+                self.defaults.user = user;
             }
             "COPY" => {
                 let hash =
                     validate_id("filesHash", step.files_hash.as_deref().unwrap_or_default())?;
-                let slash = if arg(1).ends_with(['/', '.']) { "/" } else { "" };
-                let target = format!("{}{slash}", self.defaults.resolve(arg(1)));
+                // Web frameworks have file names such as `$id.tsx`.
+                let target = self.expand(arg(1)).unwrap_or_else(|| arg(1).to_owned());
+                let slash = if target.ends_with(['/', '.']) { "/" } else { "" };
+                let target = format!("{}{slash}", self.defaults.resolve(&target));
                 let owner = if arg(2).is_empty() {
                     format!("{}:", self.defaults.user())
                 } else {
