@@ -13,6 +13,8 @@ use crate::{
 pub const QUEUED: &str = "Queued";
 /// The status reason of a pod that needs the resources of pods whose clients are waiting too.
 pub const DEADLOCK: &str = "Deadlock";
+/// The reason why a request is dropped at its deadline.
+pub const TIMEOUT: &str = "QueueTimeout";
 /// The label of pods that a client uses only once all of them run.
 pub const GROUP: &str = "boss.dev/queue-group";
 /// The annotation with a namespace's [`Weight`].

@@ -1,7 +1,7 @@
 """The records of existing and deleted sandboxes."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -61,6 +61,7 @@ class SandboxRecord:
     containers: list[RecordedContainer]
     commands: list[RecordedCommand]
     warnings: list[str]
+    metadata: Mapping[str, str] = field(default_factory=dict)
 
 
 async def list_records(transport: Transport, namespace: str, selector: str, limit: int) -> list[SandboxRecord]:
@@ -90,6 +91,7 @@ def parse_record(record: Any) -> SandboxRecord:
         [_container(container) for container in record.containers],
         [_command(recorded.command, recorded.output) for recorded in record.commands],
         list(record.warnings),
+        dict(record.metadata),
     )
 
 

@@ -6,7 +6,10 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     wait,
 };
-use boss_proto::v1::{self, SandboxRecord};
+use boss_proto::{
+    annotations,
+    v1::{self, SandboxRecord},
+};
 use bossctl_bootstrap::dev::shell_image;
 
 use crate::{secrets::files_with, snapshots::apply};
@@ -205,4 +208,17 @@ mod long {
         assert_eq!(exit_codes(&deleted_record(&cluster, "default", &fork).await), [5]);
         assert_eq!(cluster.client(1).history("default", "", 9).await.unwrap().len(), 2);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_has_the_e2b_metadata_and_names_a_timeout_in_the_queue() {
+    let cluster = start(1).await;
+    bossctl(&cluster, "cordon node-1").await;
+    let pod = r#"kind: Pod
+metadata: {name: late, annotations: {E2B: '{"templateId": "base", "metadata": {"task": "4711"}}'}}
+spec: {queue: {timeoutSeconds: 1}, containers: [{name: main, image: localhost/shell}]}"#;
+    apply(&Bossctl::of(&cluster), &[&pod.replace("E2B", annotations::E2B_SANDBOX)]).await;
+    assert_eq!(deleted_record(&cluster, "default", "late").await.reason, "QueueTimeout");
+    let text = bossctl(&cluster, "history late").await;
+    assert!(text.contains("task=4711"), "{text}");
 }

@@ -71,12 +71,14 @@ fn row(record: &SandboxRecord, now: u64) -> Vec<String> {
 }
 
 fn describe(record: &SandboxRecord) -> String {
-    let labels: Vec<_> =
-        record.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let [labels, metadata] = [&record.labels, &record.metadata].map(|map| {
+        map.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+    });
     let fields = [
         ("Name:", &record.name),
         ("ID:", &record.id),
-        ("Labels:", &labels.join(",")),
+        ("Labels:", &labels),
+        ("Metadata:", &metadata),
         ("Image:", &record.image),
         ("Creator:", &record.creator),
         ("State:", &record.state),

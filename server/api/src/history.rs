@@ -154,8 +154,8 @@ impl HistoryService {
                     query.sandboxes.retain(|id| *id != event.sandbox_uid);
                 }
                 let events = sandboxes.entry(event.sandbox_uid.clone()).or_default();
-                event.e2b = None;
                 if !events.is_empty() {
+                    event.e2b = None;
                     event.labels.clear();
                 }
                 if is_creation || events.len() < events_max {

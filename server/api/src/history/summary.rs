@@ -37,6 +37,7 @@ pub(super) fn summarize(events: &[v1::LifecycleEvent]) -> Option<v1::SandboxReco
         namespace: last.namespace.clone(),
         name: last.name.clone(),
         labels: last.labels.clone(),
+        metadata: last.e2b.as_ref().map(|e2b| e2b.metadata.clone()).unwrap_or_default(),
         image: first.image.clone(),
         node_name: bound.node_name.clone(),
         creator: if has_creator { first.user.clone() } else { first.owner.clone() },

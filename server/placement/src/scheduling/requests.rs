@@ -84,7 +84,7 @@ impl Requests {
                 let request = pod.inspect_pod(|pod| queue::request(pod).cloned())?;
                 let is_same = request.lease_name == lease.name
                     && queue::deadline_ms(&request).unwrap_or(u64::MAX) == *deadline_ms;
-                is_same.then(|| (pod.clone(), if is_gone { "ClientGone" } else { "QueueTimeout" }))
+                is_same.then(|| (pod.clone(), if is_gone { "ClientGone" } else { queue::TIMEOUT }))
             }));
         }
         abandoned

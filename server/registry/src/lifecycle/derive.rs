@@ -11,7 +11,7 @@ use boss_proto::{
     lifecycle::EventType,
     lifetime::{self, InfrastructureFailure, Suspension},
     object::Resource,
-    pools,
+    pools, queue,
     snapshots::Phase as SnapshotPhase,
     v1::{ContainerStatus, ContainerTerminated, E2bAttributes, LifecycleEvent, Pod, PodSnapshot},
 };
@@ -147,6 +147,12 @@ fn pod_change(change: &Event, is_by_user: bool) -> Transitions<'_> {
     let old = change.previous.as_deref().filter(|old| !is_warm(old)).and_then(Record::pod);
     let new = change.record.pod()?;
     let mut found = transitions(old, new, change.kind == EventKind::Deleted);
+    let deadline_ms =
+        queue::request(new).filter(|request| !request.resume).and_then(queue::deadline_ms);
+    if !is_by_user && deadline_ms.is_some_and(|at_ms| at_ms <= change.time_ms) {
+        let ends = found.iter_mut().filter(|found| found.event_type >= EventType::Deleted);
+        ends.for_each(|end| end.reason = queue::TIMEOUT);
+    }
     let metadata = new.metadata.as_ref()?;
     let is_updated = old.and_then(|old| old.metadata.as_ref()).is_some_and(|old| {
         is_by_user && (old.generation != metadata.generation || old.labels != metadata.labels)
