@@ -175,6 +175,9 @@ class Nodes(QueueCase):
         # The agent corrects this field with its next report.
         call("PATCH", f"{node}/status", {"status": {"nodeInfo": {"kernelVersion": "stale"}}})
         until(lambda: call("GET", node)["status"]["nodeInfo"]["kernelVersion"] != "stale")
+        info = call("GET", node)["status"]["nodeInfo"]
+        self.assertEqual(info["operatingSystem"], "linux")
+        self.assertNotIn(info["osImage"], ["", "linux"])
         call("POST", self.pods, named("b", spec=dongles(2)))
         until(lambda: waits_for_dongles("b"))
         call("DELETE", f"{self.pods}/a")

@@ -192,6 +192,8 @@ fn node_info(info: &mut Fields) {
     derive(info, "agentVersion", "containerRuntimeVersion", |version| {
         format!("boss://{}", text(version)).into()
     });
+    derive(info, "operatingSystem", "osImage", Value::clone);
+    derive(info, "operatingSystem", "operatingSystem", |_| "linux".into());
     derive(info, "architecture", "architecture", |name| match text(name) {
         "x86_64" => "amd64".into(),
         "aarch64" => "arm64".into(),
