@@ -24,7 +24,8 @@ const AUDIT_ARCH: u32 = 0xc000_00b7;
 #[cfg(target_arch = "riscv64")]
 const AUDIT_ARCH: u32 = 0xc000_00f3;
 
-/// The name of a system call, with the prefix `SYS_`, and its number.
+/// The name of a system call, with the prefix `SYS_`, and its number. The libc crate lacks the newest
+/// ones, whose numbers are the same on all architectures.
 type Call = (&'static str, c_long);
 
 macro_rules! call {
@@ -69,6 +70,9 @@ const NEEDS_CAPABILITY: &[(CapabilitySet, &[Call])] = &[
             call!(SYS_fsopen),
             call!(SYS_fspick),
             call!(SYS_lookup_dcookie),
+            ("SYS_lsm_get_self_attr", 459),
+            ("SYS_lsm_list_modules", 461),
+            ("SYS_lsm_set_self_attr", 460),
             call!(SYS_mount),
             call!(SYS_mount_setattr),
             call!(SYS_move_mount),
@@ -96,17 +100,22 @@ const NEEDS_CAPABILITY: &[(CapabilitySet, &[Call])] = &[
     ),
     (CapabilitySet::SYS_PACCT, &[call!(SYS_acct)]),
     (CapabilitySet::SYS_CHROOT, &[call!(SYS_chroot)]),
-    (CapabilitySet::SYS_PTRACE, &[call!(SYS_kcmp), call!(SYS_pidfd_getfd)]),
+    (
+        CapabilitySet::SYS_PTRACE,
+        &[call!(SYS_kcmp), call!(SYS_pidfd_getfd), call!(SYS_process_madvise)],
+    ),
     (CapabilitySet::SYS_TIME, &[call!(SYS_clock_settime), call!(SYS_settimeofday)]),
     (CapabilitySet::SYS_TTY_CONFIG, &[call!(SYS_vhangup)]),
     (CapabilitySet::DAC_READ_SEARCH, &[call!(SYS_open_by_handle_at)]),
     (
         CapabilitySet::SYS_NICE,
         &[
+            call!(SYS_get_mempolicy),
             call!(SYS_mbind),
             call!(SYS_migrate_pages),
             call!(SYS_move_pages),
             call!(SYS_set_mempolicy),
+            ("SYS_set_mempolicy_home_node", 450),
         ],
     ),
     #[cfg(target_arch = "x86_64")]

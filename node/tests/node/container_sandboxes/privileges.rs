@@ -138,6 +138,18 @@ async fn the_seccomp_filter_also_applies_to_32_bit_programs() {
     assert_eq!(errno_of(unshare_users, Seccomp::Unconfined).await, "0\n");
 }
 
+#[cfg(target_arch = "x86_64")]
+#[tokio::test]
+async fn recent_system_calls_are_refused_as_in_docker() {
+    // open_tree_attr, lsm_list_modules and process_madvise; ENOSYS and EPERM.
+    for (number, expected) in [(467_u32, "38\n"), (461, "1\n"), (440, "1\n")] {
+        for instruction in [[0x0f, 0x05], [0xcd, 0x80]] {
+            let call = [&[0xb8][..], &number.to_le_bytes(), &instruction].concat();
+            assert_eq!(errno_of(&call, Seccomp::Default).await, expected, "{call:x?}");
+        }
+    }
+}
+
 /// Each call has an argument that the kernel rejects, so that no socket is opened whatever the filter does.
 #[cfg(target_arch = "x86_64")]
 #[tokio::test]

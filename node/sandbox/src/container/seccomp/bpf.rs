@@ -11,6 +11,10 @@ use nix::libc::{
 /// them.
 pub(super) const X32: u32 = 0x4000_0000;
 
+/// The last system call that the lists have been reviewed for: `removexattrat` of Linux 6.13. Later
+/// ones fail as on an older kernel, so that a new kernel exposes nothing more.
+const REVIEWED_MAX: u32 = 466;
+
 /// The flags of clone(2) that create namespaces.
 pub(super) const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP
@@ -87,8 +91,11 @@ pub(super) fn without_protocol(arch: u32, socket: u32, protocol: u32) -> Vec<soc
 impl ArchRules {
     /// Returns the instructions for this architecture. Every path through them ends in a return.
     fn steps(mut self) -> Vec<sock_filter> {
-        let mut steps =
-            vec![statement(LOAD, NUMBER_OFFSET), jump_if(IF_ABOVE, X32 - 1, 0, 1), fail(ENOSYS)];
+        let mut steps = vec![
+            statement(LOAD, NUMBER_OFFSET),
+            jump_if(IF_ABOVE, REVIEWED_MAX, 0, 1),
+            fail(ENOSYS),
+        ];
         steps.extend(by_argument(self.personality, &PERSONALITIES, allow(), fail(EPERM)));
         steps.extend(by_argument(self.socket, &DENIED_FAMILIES, fail(EPERM), allow()));
         if let Some([clone, clone3]) = self.clones {
@@ -208,6 +215,7 @@ mod tests {
             for calls in rules_by_arch(capabilities) {
                 for number in 0..1_024 {
                     let expected = match calls.clones {
+                        _ if number > REVIEWED_MAX => RET_ENOSYS,
                         Some([_, clone3]) if number == clone3 => RET_ENOSYS,
                         _ if calls.denied.contains(&number) => RET_EPERM,
                         _ => SECCOMP_RET_ALLOW,

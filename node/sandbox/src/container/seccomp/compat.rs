@@ -20,12 +20,12 @@ const ALWAYS_DENIED: &[u32] =
 
 const NEEDS_CAPABILITY: &[(CapabilitySet, &[u32])] = &[
     // fanotify_init, fsconfig, fsmount, fsopen, fspick, lookup_dcookie, mount, mount_setattr, move_mount, open_tree, pivot_root,
-    // quotactl, quotactl_fd, setdomainname, sethostname, setns, umount, umount2, unshare.
+    // quotactl, quotactl_fd, setdomainname, sethostname, setns, umount, umount2, unshare, and the three lsm calls.
     (
         CapabilitySet::SYS_ADMIN,
         &[
             338, 431, 432, 430, 433, 253, 21, 442, 429, 428, 217, 131, 443, 121, 74, 346, 22, 52,
-            310,
+            310, 459, 460, 461,
         ],
     ),
     // bpf; perf_event_open; syslog.
@@ -36,16 +36,16 @@ const NEEDS_CAPABILITY: &[(CapabilitySet, &[u32])] = &[
     (CapabilitySet::SYS_BOOT, &[283, 88]),
     // delete_module, finit_module, init_module.
     (CapabilitySet::SYS_MODULE, &[129, 350, 128]),
-    // acct; chroot; kcmp, pidfd_getfd.
+    // acct; chroot; kcmp, pidfd_getfd, process_madvise.
     (CapabilitySet::SYS_PACCT, &[51]),
     (CapabilitySet::SYS_CHROOT, &[61]),
-    (CapabilitySet::SYS_PTRACE, &[349, 438]),
+    (CapabilitySet::SYS_PTRACE, &[349, 438, 440]),
     // clock_settime, clock_settime64, settimeofday, stime; vhangup; open_by_handle_at.
     (CapabilitySet::SYS_TIME, &[264, 404, 79, 25]),
     (CapabilitySet::SYS_TTY_CONFIG, &[111]),
     (CapabilitySet::DAC_READ_SEARCH, &[342]),
-    // mbind, migrate_pages, move_pages, set_mempolicy.
-    (CapabilitySet::SYS_NICE, &[274, 294, 317, 276]),
+    // get_mempolicy, mbind, migrate_pages, move_pages, set_mempolicy, set_mempolicy_home_node.
+    (CapabilitySet::SYS_NICE, &[275, 274, 294, 317, 276, 450]),
     // ioperm, iopl.
     (CapabilitySet::SYS_RAWIO, &[101, 110]),
 ];

@@ -26,6 +26,8 @@ pub(in crate::container) fn profile(capabilities: CapabilitySet) -> Value {
     let names = denied(ALWAYS_DENIED, NEEDS_CAPABILITY, capabilities)
         .map(|(name, _)| name.trim_start_matches("SYS_"));
     let mut rules = vec![fail(&names.collect::<Vec<_>>(), EPERM)];
+    // A profile cannot name a range of numbers. Runtimes ignore the names that they do not know.
+    rules.push(fail(&["open_tree_attr", "file_getattr", "file_setattr"], ENOSYS));
     rules.extend(bpf::DENIED_FAMILIES.map(|family| fail_if("socket", (u32::MAX, family))));
     rules.extend(other_personalities().into_iter().map(|test| fail_if("personality", test)));
     if !capabilities.contains(CapabilitySet::SYS_ADMIN) {
