@@ -21,6 +21,7 @@ pub mod fuzz;
 pub mod http_client;
 pub mod journal;
 pub mod jwt;
+pub mod kernel_limits;
 pub mod metric_definitions;
 pub mod net;
 pub mod open_files;

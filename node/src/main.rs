@@ -108,6 +108,7 @@ fn prepare(args: &Args) -> Result<Startup, Vec<String>> {
     // Supervisors often set a limit of 1,024, less than a node's sandboxes need. The sandboxes do
     // not inherit the raised limit.
     open_files::raise_limit();
+    raise_kernel_limits();
     protect_from_oom_killer();
     boss_base::swap::protect_process();
     renewal::recover(&config.tls).map_err(|error| {
@@ -129,6 +130,14 @@ fn prepare(args: &Args) -> Result<Startup, Vec<String>> {
         .map_err(|error| to_problems(format!("cannot start the launcher: {error}")))?;
     let sandboxes = state.sandboxes();
     Ok(Startup { config, cluster_id, sandboxes, launcher, clock: Arc::new(SystemClock), state })
+}
+
+/// An agent that may not raise them still works, and `bossctl doctor` names them.
+fn raise_kernel_limits() {
+    for limit in boss_base::kernel_limits::too_low() {
+        let result = limit.raise();
+        tracing::info!(limit.name, limit.needed, ?result, "raising a limit of the kernel");
+    }
 }
 
 /// Takes the kubelet's `oom_score_adj`, unless the supervisor has set one. Monitors inherit it.

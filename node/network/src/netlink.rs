@@ -105,6 +105,8 @@ pub(super) struct VethPair<'a> {
 }
 
 pub(super) fn add_veth_pair(pair: &VethPair<'_>) -> Change {
+    // By default, each end gets queues for every possible CPU, and uses only one.
+    let queues = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
     let mut peer = LinkMessage::default();
     peer.attributes = vec![
         LinkAttribute::IfName(pair.peer_name.to_owned()),
@@ -112,12 +114,14 @@ pub(super) fn add_veth_pair(pair: &VethPair<'_>) -> Change {
         LinkAttribute::NetNsFd(pair.peer_namespace.as_raw_fd()),
         LinkAttribute::Mtu(pair.mtu),
     ];
+    peer.attributes.extend(queues.clone());
     let kind =
         [LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
     let mut change = add_link("connect the pod", pair.name, kind.into());
     if let RouteNetlinkMessage::NewLink(link) = &mut change.message {
         link.attributes.push(LinkAttribute::Address(pair.mac.to_vec()));
         link.attributes.push(LinkAttribute::Mtu(pair.mtu));
+        link.attributes.extend(queues);
     }
     change
 }

@@ -7,6 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use boss_base::kernel_limits::{self, Limit};
 use bossctl_args::Service;
 use bossctl_bootstrap::dev;
 
@@ -44,6 +45,10 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
         ));
         #[cfg(target_os = "linux")]
         findings.push(super::swap::check());
+        // The agent raises them when it starts.
+        if machine.services().contains(&Service::Node) {
+            findings.extend(check_limits(&kernel_limits::too_low()));
+        }
         findings.push(check_nft());
         findings.extend(boss_base::apparmor::is_loaded().ok().map(|is_loaded| {
             let has_parser = run("apparmor_parser", &["--version"]).is_ok();
@@ -105,6 +110,15 @@ fn check_kernel(release: &str, missing: &[&str]) -> Finding {
         let message = format!("Linux {release} lacks the modules {}", missing.join(", "));
         check.error(message, "install your distribution's standard kernel or its extra modules")
     }
+}
+
+fn check_limits(too_low: &[Limit]) -> Option<Finding> {
+    let settings: Vec<_> =
+        too_low.iter().map(|limit| format!("{}={}", limit.name, limit.needed)).collect();
+    let message =
+        "the kernel's limits on pipes, watches or terminals suffice for a few hundred pods";
+    let remedy = format!("set {} in /etc/sysctl.d", settings.join(", "));
+    (!too_low.is_empty()).then(|| Check("limits").warning(message, remedy))
 }
 
 fn check_cgroups(mounts: &str, unified_controllers: &str) -> Finding {

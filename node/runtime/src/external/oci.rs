@@ -182,7 +182,7 @@ fn system_mounts() -> Vec<Value> {
         ("/proc", "proc", "nosuid,noexec,nodev"),
         ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
         ("/dev", "tmpfs", "nosuid,mode=755,size=64m"),
-        ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
+        ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5,max=1024"),
         ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777,size=64m"),
     ];
     let mount = |(path, kind, options): (&str, &str, &str)| {

@@ -32,6 +32,8 @@ const LINKS: [(&str, &str); 5] = [
 ];
 /// The size of `/dev/shm`, the same as Docker's default.
 const SHARED_MEMORY_SIZE: &str = "64m";
+/// All containers of a node share `kernel.pty.max`.
+const TERMINALS_MAX: &str = "1024";
 
 /// The mounts of `/dev`. They are prepared before the root is switched, because some come from the
 /// host.
@@ -74,7 +76,7 @@ impl Devices {
             }
             _ => mounts::create("tmpfs", &[("mode", "755"), ("size", "64m")], attributes)?,
         };
-        let mut terminals = vec![("ptmxmode", "0666"), ("mode", "0620")];
+        let mut terminals = vec![("ptmxmode", "0666"), ("mode", "0620"), ("max", TERMINALS_MAX)];
         if is_real_root {
             // GID 5 is conventionally the group tty.
             terminals.push(("gid", "5"));

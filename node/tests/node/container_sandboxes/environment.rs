@@ -21,6 +21,12 @@ async fn a_container_has_its_own_namespaces() {
 }
 
 #[tokio::test]
+async fn a_container_cannot_take_all_terminals_of_its_node() {
+    let options = output_of(script("terminals", "grep devpts /proc/mounts")).await;
+    assert!(options.contains("max=1024"), "{options}");
+}
+
+#[tokio::test]
 async fn the_devices_are_those_that_programs_expect() {
     let output = output_of(script(
         "devices",
