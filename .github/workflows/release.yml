@@ -103,5 +103,6 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           gh release create "$GITHUB_REF_NAME" release/* --repo "$GITHUB_REPOSITORY" --verify-tag \
+            --prerelease="$([[ $GITHUB_REF_NAME == *-* ]] && echo true || echo false)" \
             --title "Boss ${GITHUB_REF_NAME#v}" \
             --notes "Read the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade."
