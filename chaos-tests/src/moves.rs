@@ -157,6 +157,12 @@ pub async fn move_under_faults(cluster: &mut Cluster) -> Vec<CheckResult> {
         cluster.start_node(index);
     }
     wait_for_hibernation(cluster, 2).await;
+    // With a bundled CRIU, the status of the previous agents has already offered hibernation.
+    let are_connected = async || {
+        let output = crate::bossctl_run::Bossctl::of(cluster).run(&["image", "ls"]).await;
+        wait::holds(output.code == 0, output.stderr)
+    };
+    cluster.wait("the restarted agents are connected", are_connected).await;
     import_shell(cluster, &[]).await;
     let pod = counter("counter");
     let sandbox = Sandbox::create(&cluster.client(1), pod.clone())
