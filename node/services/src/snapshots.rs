@@ -295,6 +295,14 @@ impl Originals for Fetcher {
         })
     }
 
+    fn snapshots<'a>(&'a self, namespace: &'a str, pod: &'a str) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let spec =
+                self.client.api::<v1::Pod>(namespace).get(pod).await.unwrap_or_default().spec;
+            spec.iter().flat_map(snapshots::used_by).map(snapshots::image).collect()
+        })
+    }
+
     fn copies<'a>(
         &'a self,
         namespace: &'a str,

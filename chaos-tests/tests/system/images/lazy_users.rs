@@ -180,12 +180,10 @@ mod long {
         test.sh(name, "true").await;
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_drain_moves_the_private_base_of_a_snapshot() {
-        if !requirements::is_root() {
-            return;
-        }
-        let mut test = Fixture::start(3, RegistryAuth::Password, "").await;
+    /// Runs the pod `reader` on `node-3` from a snapshot on `node-2`. Its base is indexed on `node-1`, and gone from the registry.
+    async fn start_reader_of_snapshot() -> Option<(Fixture, DataImage)> {
+        requirements::is_root().then_some(())?;
+        let test = Fixture::start(3, RegistryAuth::Password, "").await;
         let (data, image) = (push_with_login(&test).await, push_task(&test, "task:1").await);
         test.succeed(&format!("image prepare {image} --node node-1")).await;
         run_on(&test, "node-2", "source", &image).await;
@@ -193,7 +191,22 @@ mod long {
         test.succeed("delete pod source").await;
         run_on(&test, "node-3", "reader", "snapshot.boss.dev/saved").await;
         data_images::remove_layers(&test.registry).await;
+        Some((test, data))
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_drain_moves_the_private_base_of_a_snapshot() {
+        let Some((mut test, data)) = start_reader_of_snapshot().await else { return };
         test.succeed("drain node-1 --deadline 1m").await;
+        test.cluster.kill_node(0);
+        test.cluster.kill_node(1);
+        test.succeed("delete node node-1").await;
+        assert!(test.sh("reader", "cat /3/file").await == data.files[3]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_replica_of_a_snapshot_supplies_its_base_when_the_index_is_lost() {
+        let Some((mut test, data)) = start_reader_of_snapshot().await else { return };
         test.cluster.kill_node(0);
         test.succeed("delete node node-1").await;
         assert!(test.sh("reader", "cat /3/file").await == data.files[3]);

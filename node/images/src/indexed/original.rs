@@ -1,5 +1,5 @@
 //! Provides the verified layers that an index is made from: those on this node, or temporary ones
-//! from the registry or from the nodes that keep an imported or built image.
+//! from the registry or from the nodes that keep an imported image or a snapshot.
 
 use std::{io::Read, path::PathBuf, sync::Arc, time::Duration};
 
@@ -39,6 +39,9 @@ pub trait Originals: Send + Sync {
         namespace: &'a str,
         pod: &'a str,
     ) -> BoxFuture<'a, Vec<Credentials>>;
+
+    /// Lists the snapshots that a pod uses, as image names.
+    fn snapshots<'a>(&'a self, namespace: &'a str, pod: &'a str) -> BoxFuture<'a, Vec<String>>;
 
     /// Finds the nodes that have a snapshot or an imported image.
     fn copies<'a>(
@@ -252,6 +255,37 @@ impl Images {
         }
         let layers = content.layers.iter().flat_map(|layer| layer.digest.parse()).collect();
         Ok(Original { layers, location: Location::Nodes(resolved.nodes, peers) })
+    }
+
+    /// Finds the snapshots on top of an image that pods of this node use. Their replicas have all its layers.
+    pub(super) async fn snapshot_originals(&self, subject: &Subject) -> Vec<Original> {
+        // The ImageIndex lists them too, but it is deleted with its last node.
+        let record = self.index().all().find(|it| it.lazy.as_ref() == Some(subject)).cloned();
+        let archives = record.iter().flat_map(|it| &it.layers).map(|it| self.layers().archive(it));
+        let layers: Option<Vec<Digest>> = archives.map(|archive| Some(archive?.digest)).collect();
+        let (image, layers, mut found) =
+            (&subject.to_proto(), layers.unwrap_or_default(), Vec::new());
+        let Ok(cluster) = self.cluster() else { return found };
+        let originals = &cluster.deps.originals;
+        let users = self.call_index(request(Action::ListUsers, image)).await.unwrap_or_default();
+        for (namespace, pod) in users.users.iter().filter_map(|user| user.split_once('/')) {
+            for name in originals.snapshots(namespace, pod).await {
+                let Ok((resolved, peers)) = originals.copies(namespace, &name).await else {
+                    continue;
+                };
+                let stored = resolved.content.unwrap_or_default().layers;
+                let is_stored =
+                    |layer: &Digest| stored.iter().any(|it| it.digest == layer.as_str());
+                if !layers.is_empty() && layers.iter().all(is_stored) {
+                    let layers = layers.clone();
+                    found.push(Original {
+                        layers,
+                        location: Location::Nodes(resolved.nodes, peers),
+                    });
+                }
+            }
+        }
+        found
     }
 
     /// Resolves an image in its registry, also with the pull secrets of the pods that run it here.

@@ -388,19 +388,27 @@ impl Remote {
     /// Replaces an index whose sources have failed, unless another node does.
     async fn reindex(&self, failed: &ResolvedIndex) -> Result<(), Error> {
         let original = match self.store.local_original(&failed.image).await {
-            Ok(original) => original,
+            Ok(original) => Ok(original),
             Err(_) => {
                 let (_, login) = lock(&self.state).build_login.clone().unwrap_or_default();
                 let namespace = &failed.resolved.pod_namespace;
-                self.store.remote_original(&failed.image, namespace, login).await?
+                self.store.remote_original(&failed.image, namespace, login).await
             }
         };
+        let mut fallbacks = self.store.snapshot_originals(&self.subject).await;
+        let original = original.or_else(|error| fallbacks.pop().ok_or(error))?;
         if let Some(lease) =
             self.store.acquire_lease(&failed.image, failed.spec.layers.clone()).await?
         {
             // The corrupt blob may be one of this node's, which a new catalog verifies again.
             self.store.run_pooled(|cluster| lock(&cluster.catalogs).clear()).await?;
-            self.store.index_image(&lease, original).await?;
+            let mut result = self.store.index_image(&lease, original).await;
+            while result.is_err()
+                && let Some(original) = fallbacks.pop()
+            {
+                result = self.store.index_image(&lease, original).await.or(result);
+            }
+            result?;
         }
         self.refresh().await.map(drop)
     }

@@ -45,16 +45,17 @@ pub fn user(view: &View, node: &NodeName, image: &IndexedImage) -> Option<Key> {
     })
 }
 
-/// Returns the pods of the node whose pull secrets may fetch the image again, one for each set of
-/// secrets. A pod that has not started has proved no access, so its login serves no other pod.
+/// Returns the pods of the node whose pull secrets or snapshots may supply the image again, one for
+/// each set of them. A pod that has not started has proved no access, so its login serves no other pod.
 pub fn started_users(view: &View, node: &NodeName, image: &IndexedImage) -> Vec<String> {
     let mut logins = HashSet::new();
     let users = view.pods_on_node(node).filter_map(|record| {
         let (pod, Key { namespace, name, .. }) = (record.pod()?, &record.key);
         let spec = pod.spec.as_ref().filter(|_| image_ids(pod).next().is_some())?;
         let secrets: Vec<_> = spec.image_pull_secrets.iter().map(|secret| &secret.name).collect();
+        let snapshots: Vec<_> = snapshots::used_by(spec).collect();
         let is_new = is_used_by(view, namespace, spec, image)
-            && logins.insert((namespace, &spec.service_account_name, secrets));
+            && logins.insert((namespace, &spec.service_account_name, secrets, snapshots));
         is_new.then(|| format!("{namespace}/{name}"))
     });
     users.collect()
