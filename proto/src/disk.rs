@@ -103,7 +103,7 @@ impl DataKind {
             Self::PodSnapshots => (OnlyCopy, "bossctl delete snapshot NAME"),
             Self::StorageSnapshots => (OnlyCopy, "bossctl delete storagesnapshot NAME"),
             Self::Moves => (OnlyCopy, "freed when the move ends"),
-            Self::Bucket => (OnlyCopy, "delete its snapshots or hibernated pods"),
+            Self::Bucket => (OnlyCopy, "delete snapshots, hibernated pods or imageindexes"),
             Self::ImportedImages => (OnlyCopy, "bossctl image rm NAME"),
             Self::Agent => (OnlyCopy, "cannot be freed"),
             Self::Trash => (Spare, "bossctl volume purge ID"),
