@@ -195,8 +195,13 @@ impl Local {
 
     /// Creates the copy of a directory that has this mode.
     pub(super) fn make_dir(&self, path: &str, mode: u32) -> io::Result<()> {
+        descend(self.open_root()?, path, true)?;
+        self.set_directory_mode(path, mode)
+    }
+
+    pub(super) fn set_directory_mode(&self, path: &str, mode: u32) -> io::Result<()> {
         let dir =
-            fs::openat(descend(self.open_root()?, path, true)?, ".", DIRECTORY, Mode::empty())?;
+            fs::openat(descend(self.open_root()?, path, false)?, ".", DIRECTORY, Mode::empty())?;
         File::from(dir).set_permissions(Permissions::from_mode(copied_mode(mode)))
     }
 
@@ -373,7 +378,7 @@ fn version(stat: &Stat) -> Version {
 }
 
 /// The mode of a directory's copy, with setgid and the sticky bit. Its owner always keeps access.
-fn copied_mode(mode: impl Into<u32>) -> u32 {
+pub(super) fn copied_mode(mode: impl Into<u32>) -> u32 {
     mode.into() & 0o3777 | 0o700
 }
 

@@ -1,8 +1,10 @@
 //! Synchronizes one mount: scans what has changed on either side, and carries out the plan.
 
 mod contents;
+mod modes;
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     io,
     sync::Arc,
@@ -12,12 +14,15 @@ use boss_client::sandbox::{Error, Files};
 use boss_proto::v1::file_event::Type;
 use futures_util::{StreamExt, future::try_join_all, stream};
 
-use self::contents::Evidence;
+use self::{
+    contents::Evidence,
+    modes::{KnownModes, MODES},
+};
 use super::{
     Bind, Failure, INCOMPLETE,
-    local::Local,
+    local::{Local, copied_mode},
     nesting,
-    plan::{self, Action, Base, Entry, Tree, ancestors, below},
+    plan::{self, Action, Base, Entry, Modes, Tree, ancestors, below},
     remote::Remote,
     trash::Trash,
     watcher::Watcher,
@@ -43,6 +48,7 @@ pub(super) struct Mirror<'a> {
     remote: Remote,
     watcher: Arc<Watcher>,
     base: Base,
+    modes: KnownModes,
     /// The file that holds the base in the volume, once this has written it.
     base_entry: Option<Entry>,
     is_saved: bool,
@@ -78,6 +84,7 @@ impl<'a> Mirror<'a> {
             bind,
             watcher,
             base: Base::new(),
+            modes: KnownModes::new(),
             base_entry: None,
             is_saved: true,
             journal: BTreeSet::new(),
@@ -140,10 +147,13 @@ impl<'a> Mirror<'a> {
     pub(super) async fn save(&mut self) -> Result<(), Error> {
         if !self.is_saved && self.has_same_volume().await? {
             self.evidence.save(&self.remote).await?;
+            if !self.modes.is_empty() {
+                self.remote.save_json(MODES, &self.modes).await?;
+            }
             self.base_entry = self.remote.save_base(&self.base).await?;
             if !self.journal.is_empty() {
                 self.journal.clear();
-                self.remote.save_paths(JOURNAL, &self.journal).await?;
+                self.remote.save_json(JOURNAL, &self.journal).await?;
             }
             self.is_saved = true;
         }
@@ -164,7 +174,8 @@ impl<'a> Mirror<'a> {
     async fn round(&mut self) -> Result<(), Failure> {
         if self.base_entry.is_none() {
             self.base = self.remote.load_base().await?;
-            self.journal = self.remote.load_paths(JOURNAL).await?;
+            self.journal = self.remote.load_json(JOURNAL).await?;
+            self.modes = self.remote.load_json(MODES).await?;
             self.is_saved &= !self.evidence.load(&self.remote).await?;
             self.base.retain(|path, _| !self.journal.contains(path));
             self.base_entry = self.remote.base_entry().await?;
@@ -177,7 +188,11 @@ impl<'a> Mirror<'a> {
         }
         self.trash = Trash::new(self.engine, self.container, &self.bind);
         let scope = plan::scope(&self.base, &std::mem::take(&mut self.changed));
-        let (local, mut remote) = self.scan(&scope).await?;
+        let (local, remote) = tokio::join!(self.scan_local(&scope), self.scan_remote(&scope));
+        let ((local, local_modes), (mut remote, remote_modes)) = (local?, remote?);
+        if !self.bind.is_file {
+            self.copy_modes(&scope, &local_modes, &remote_modes).await?;
+        }
         if self.bind.is_file && !self.prepare_file(&local, &mut remote)? {
             return Ok(());
         }
@@ -234,7 +249,7 @@ impl<'a> Mirror<'a> {
         let mut journal = self.journal.clone();
         journal.extend(written.filter(|path| self.base.contains_key(*path)).cloned());
         if journal.len() > self.journal.len() && !self.bind.is_file && !self.bind.read_only {
-            self.remote.save_paths(JOURNAL, &journal).await?;
+            self.remote.save_json(JOURNAL, &journal).await?;
             self.journal = journal;
         }
         Ok(())
@@ -265,17 +280,26 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    async fn scan(&self, scope: &[String]) -> Result<(Tree, Tree), Failure> {
+    async fn scan_local(&self, scope: &[String]) -> io::Result<(Tree, Modes)> {
         let (watcher, index, paths) = (Arc::clone(&self.watcher), self.index, scope.to_vec());
-        let local = self
-            .blocking(move |local| local.scan(&paths, &|dir, path| watcher.add(index, dir, path)));
-        let (local, remote) = tokio::join!(local, self.scan_remote(scope));
-        Ok((local?, remote?))
+        let scan = self.blocking(move |local| {
+            let modes = RefCell::new(Modes::new());
+            let tree = local.scan(&paths, &|dir, path| {
+                watcher.add(index, dir, path);
+                if let Ok(stat) = rustix::fs::fstat(dir) {
+                    modes.borrow_mut().insert(path.to_owned(), copied_mode(stat.st_mode));
+                }
+            })?;
+            Ok((tree, modes.into_inner()))
+        });
+        scan.await
     }
 
-    async fn scan_remote(&self, scope: &[String]) -> Result<Tree, Error> {
-        let trees = try_join_all(scope.iter().map(|top| self.remote.scan(top))).await?;
-        Ok(trees.into_iter().flatten().filter(|(path, _)| !self.local.is_covered(path)).collect())
+    async fn scan_remote(&self, scope: &[String]) -> Result<(Tree, Modes), Error> {
+        let scans = try_join_all(scope.iter().map(|top| self.remote.scan(top))).await?;
+        let (trees, modes): (Vec<_>, Vec<_>) = scans.into_iter().unzip();
+        let tree = trees.into_iter().flatten().filter(|(path, _)| !self.local.is_covered(path));
+        Ok((tree.collect(), modes.into_iter().flatten().collect()))
     }
 
     /// A mounted file is never removed on either side. It replaces the empty file that the node has

@@ -34,6 +34,8 @@ pub(super) struct Version {
 pub(super) type Tree = BTreeMap<String, Entry>;
 /// The local and the remote entry of each path, when they were last known to be equal.
 pub(super) type Base = BTreeMap<String, (Entry, Entry)>;
+/// The modes of directories by their relative path, that of the root included.
+pub(super) type Modes = BTreeMap<String, u32>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {

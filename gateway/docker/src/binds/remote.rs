@@ -1,7 +1,6 @@
 //! The files of a bind mount in the container.
 
 use std::{
-    collections::BTreeSet,
     io::{self, BufWriter},
     sync::Arc,
 };
@@ -13,15 +12,15 @@ use boss_client::{
 use boss_proto::v1::{self, file_info::Type};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex};
 use tokio_util::io::{ReaderStream, SyncIoBridge};
 
 use super::{
     Bind, Failure, VOLUME_PATH,
     hash::Hasher,
-    local::{Local, TEMPORARY_PREFIX, is_relative},
-    plan::{Base, Entry, Tree, Version, change_time},
+    local::{Local, TEMPORARY_PREFIX, copied_mode, is_relative},
+    plan::{Base, Entry, Modes, Tree, Version, change_time},
 };
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -69,21 +68,26 @@ impl Remote {
         }
     }
 
-    /// Lists a tree. A missing root is an error.
-    pub(super) async fn scan(&self, top: &str) -> Result<Tree, Error> {
-        let mut tree = Tree::new();
-        if !top.is_empty() {
-            tree.extend(self.entry(top).await?.map(|entry| (top.to_owned(), entry)));
-            if self.is_file || tree.get(top) != Some(&Entry::Directory) {
-                return Ok(tree);
+    /// Lists a tree, and the modes of its directories. A missing root is an error.
+    pub(super) async fn scan(&self, top: &str) -> Result<(Tree, Modes), Error> {
+        let (mut tree, mut modes) = (Tree::new(), Modes::new());
+        let mut add = |path: &str, info: &v1::FileInfo| {
+            let entry = entry(info);
+            let is_directory = entry == Some(Entry::Directory);
+            modes.extend(is_directory.then(|| (path.to_owned(), copied_mode(info.mode))));
+            tree.extend(entry.filter(|_| !path.is_empty()).map(|entry| (path.to_owned(), entry)));
+            is_directory
+        };
+        let is_directory = self.info(&self.path(top)).await?.is_some_and(|info| add(top, &info));
+        if top.is_empty() || (is_directory && !self.is_file) {
+            let prefix = format!("{}/", self.root);
+            for info in self.files().list(&self.path(top), u32::MAX).await? {
+                if let Some(path) = info.path.strip_prefix(&prefix).filter(|it| is_supported(it)) {
+                    add(path, &info);
+                }
             }
         }
-        let prefix = format!("{}/", self.root);
-        for info in self.files().list(&self.path(top), u32::MAX).await? {
-            let path = info.path.strip_prefix(&prefix).filter(|path| is_supported(path));
-            tree.extend(path.map(str::to_owned).zip(entry(&info)));
-        }
-        Ok(tree)
+        Ok((tree, modes))
     }
 
     /// Fails if the path cannot be reached, which a listing takes for a missing one.
@@ -201,17 +205,20 @@ impl Remote {
         Ok(entry(&self.files().write(&self.base_path, text).await?).map(Entry::without_inode))
     }
 
-    /// Reads a list of paths from the file beside the base that has this extension.
-    pub(super) async fn load_paths(&self, extension: &str) -> Result<BTreeSet<String>, Error> {
+    /// Reads the file beside the base that has this extension.
+    pub(super) async fn load_json<T: DeserializeOwned + Default>(
+        &self,
+        extension: &str,
+    ) -> Result<T, Error> {
         self.read_json(&format!("{}.{extension}", self.base_path)).await
     }
 
-    pub(super) async fn save_paths(
+    pub(super) async fn save_json(
         &self,
         extension: &str,
-        paths: &BTreeSet<String>,
+        value: &(impl Serialize + Sync),
     ) -> Result<(), Error> {
-        let text = serde_json::to_vec(paths).expect("they are strings");
+        let text = serde_json::to_vec(value).expect("its keys are strings");
         self.files().write(&format!("{}.{extension}", self.base_path), text).await.map(drop)
     }
 
@@ -229,9 +236,13 @@ impl Remote {
     }
 
     async fn stat(&self, absolute: &str) -> Result<Option<Entry>, Error> {
+        Ok(self.info(absolute).await?.as_ref().and_then(entry))
+    }
+
+    async fn info(&self, absolute: &str) -> Result<Option<v1::FileInfo>, Error> {
         match self.files().stat(absolute).await {
             Err(Error::FileNotFound(_) | Error::NotADirectory(_)) => Ok(None),
-            info => Ok(entry(&info?)),
+            info => info.map(Some),
         }
     }
 }

@@ -215,10 +215,11 @@ impl Task<'_> {
         match event.as_ref().filter(|event| event.r#type() != Type::Overflow) {
             Some(event) => {
                 let file = event.path.split_once('.').filter(|(_, rest)| *rest == FILE_EXTENSION);
-                let (index, path) = event.path.split_once('/').or(file).unwrap_or_default();
+                let (index, path) =
+                    event.path.split_once('/').or(file).unwrap_or((&event.path, ""));
                 let mirror =
                     index.parse().ok().and_then(|index: usize| self.mirrors.get_mut(index));
-                if let Some(mirror) = mirror.filter(|_| is_supported(path)) {
+                if let Some(mirror) = mirror.filter(|_| path.is_empty() || is_supported(path)) {
                     mirror.mark_event(path, event.r#type());
                 }
             }

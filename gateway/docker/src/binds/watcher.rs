@@ -82,6 +82,12 @@ impl Watcher {
             if event.events().contains(ReadFlags::IGNORED) {
                 directories.remove(&event.wd());
             }
+            // Other directories are also reported by name, in their parent.
+            if event.file_name().is_none() && event.events().contains(ReadFlags::ATTRIB) {
+                let watches = directories.get(&event.wd()).into_iter().flatten();
+                let roots = watches.filter(|(_, dir)| dir.is_empty());
+                changes.extend(roots.map(|(mount, _)| (*mount, String::new())));
+            }
             let name = event.file_name().and_then(|name| name.to_str().ok());
             let Some(name) = name.filter(|name| !name.starts_with(TEMPORARY_PREFIX)) else {
                 continue;

@@ -11,7 +11,7 @@ const STEPS: usize = 25;
 /// Prints all that is synchronized. `w/nested` is a mount of its own, and `file` a mounted file.
 const DESCRIBE: &str = r#"busybox find w file | busybox sort | while read -r path; do
     if [ -L "$path" ]; then echo "$path -> $(busybox readlink "$path")"
-    elif [ -d "$path" ]; then echo "$path/"
+    elif [ -d "$path" ]; then echo "$path/ $(busybox stat -c %a "$path")"
     else echo "$path $(busybox stat -c %a "$path") $(cat "$path")"; fi; done"#;
 
 /// Returns a command. Many fail, and do so in the same way everywhere.
@@ -23,7 +23,7 @@ fn operation(random: &mut StdRng) -> String {
     let (first, second) = (path(), path());
     let file = if random.random_ratio(1, 5) { "file" } else { &first };
     let text = random.random_range(100..1000);
-    match random.random_range(0..11) {
+    match random.random_range(0..13) {
         0 => format!("echo {text} >>{file}"),
         1 => format!("echo {text} >{file}"),
         // All of these files have the same size and time.
@@ -32,6 +32,11 @@ fn operation(random: &mut StdRng) -> String {
         6 => format!("busybox rm -r {first}"),
         7 | 8 => format!("busybox mkdir -p {first}"),
         9 => format!("busybox ln -sT c {first}"),
+        10 | 11 => {
+            let dir = ["w", "w/a", "w/b", "w/a/b", "w/nested"].choose(random).unwrap();
+            let mode = [700, 750, 1777].choose(random).unwrap();
+            format!("test -d {dir} && busybox chmod {mode} {dir}")
+        }
         _ => {
             format!("test -f {file} && busybox chmod {} {file}", [600, 755].choose(random).unwrap())
         }

@@ -65,13 +65,13 @@ impl Evidence {
 
     /// Adds what an earlier task has saved. Returns whether there is something to save.
     pub(super) async fn load(&mut self, remote: &Remote) -> Result<bool, Error> {
-        self.maybe_mapped.append(&mut remote.load_paths(MAPPED).await?);
+        self.maybe_mapped.append(&mut remote.load_json(MAPPED).await?);
         Ok(self.set_exited(self.has_exited))
     }
 
     pub(super) async fn save(&mut self, remote: &Remote) -> Result<(), Error> {
         if self.is_changed {
-            remote.save_paths(MAPPED, &(&self.maybe_mapped | &self.written)).await?;
+            remote.save_json(MAPPED, &(&self.maybe_mapped | &self.written)).await?;
             self.is_changed = false;
         }
         Ok(())
@@ -185,8 +185,12 @@ impl Mirror<'_> {
     ) -> Result<(), Failure> {
         let paths: Vec<String> = uploaded.keys().cloned().collect();
         self.base.extend(uploaded);
-        let remote = self.scan_remote(scope).await?;
+        let (remote, modes) = self.scan_remote(scope).await?;
         for path in &paths {
+            // A mode that the copy did not get is no change by the container.
+            if let Some(((_, known), now)) = self.modes.get_mut(path).zip(modes.get(path)) {
+                *known = *now;
+            }
             if let (Some((_, Entry::File(known))), Some(Entry::File(now))) =
                 (self.base.get_mut(path), remote.get(path))
                 && now.attributes() == known.attributes()
