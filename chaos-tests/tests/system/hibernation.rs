@@ -115,6 +115,25 @@ async fn containers_hibernate_wake_and_fork_with_their_memory() {
         Box::pin(a_use_overrides_neither_an_expiry_nor_a_quota(&cluster)),
         Box::pin(snapshots_and_forks_continue_the_processes(&cluster)),
     );
+    a_connection_that_is_cut_ends_with_an_error(&cluster).await;
+}
+
+async fn a_connection_that_is_cut_ends_with_an_error(cluster: &Cluster) {
+    let mut pod = counter("cut");
+    pod.spec.get_or_insert_default().host_users = Some(false);
+    let sandbox = start(&cluster.client(1), pod).await;
+    let script = r"{ printf 'HTTP/1.0 200 OK\r\n\r\nhalf'; sleep 600; } | busybox nc -l -p 8000 &
+        until busybox netstat -ltn | busybox grep -q 8000; do sleep 0.02; done
+        busybox wget -q -O /answer http://127.0.0.1:8000/; echo $? >/code; wait";
+    let command = Command::new(["sh", "-c", script]);
+    sandbox.start_command(command, CommandOptions::default()).await.unwrap();
+    let read_when_written = async |file: &str| {
+        let script = format!("until test -s {file}; do sleep 0.02; done; cat {file}");
+        shell(&sandbox, &script).await.unwrap()
+    };
+    assert_eq!(read_when_written("/answer").await, "half");
+    sandbox.hibernate(None).await.unwrap();
+    assert_eq!(read_when_written("/code").await, "1\n");
 }
 
 async fn any_use_wakes_a_hibernated_pod(cluster: &Cluster, follower: u64, proxy: SocketAddr) {

@@ -25,7 +25,6 @@ const SOURCE_ADDRESS: u32 = 11;
 const DESTINATION_ADDRESS: u32 = 12;
 const SOCKET_SHUTDOWN: u32 = 19;
 const TCP_CLOSE: u64 = 7;
-const SHUTDOWN_BOTH: u64 = 3;
 /// The field of `tcp_stream_entry` with the length of the send queue's part that was not sent yet.
 const UNSENT_BYTES: u32 = 12;
 /// The fields of `mnt_entry`.
@@ -178,7 +177,7 @@ fn images(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Moves a socket to the pod's new address, and closes its connection unless both ends are in the
-/// container. A program then sees the end of the connection, instead of waiting for its peer.
+/// container. A program then gets an error, instead of waiting for its peer.
 fn adapt_socket(socket: &mut Message, destination: &Destination<'_>) {
     let source = address(socket, SOURCE_ADDRESS);
     let peer = address(socket, DESTINATION_ADDRESS);
@@ -188,7 +187,8 @@ fn adapt_socket(socket: &mut Message, destination: &Destination<'_>) {
     // Restoring a connection needs a capability in the pod's network, which a user namespace lacks.
     if is_connected && (!is_internal || destination.first_host_id.is_some()) {
         socket.set_numbers(SOCKET_STATE, &[TCP_CLOSE]);
-        socket.set_numbers(SOCKET_SHUTDOWN, &[SHUTDOWN_BOTH]);
+        // After a shutdown, a read would return the end of the data instead of ENOTCONN.
+        socket.set_numbers(SOCKET_SHUTDOWN, &[0]);
         socket.set_numbers(SOURCE_PORT, &[0]);
         socket.set_numbers(DESTINATION_PORT, &[0]);
     }
