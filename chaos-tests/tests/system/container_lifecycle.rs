@@ -76,7 +76,18 @@ async fn containers_are_created_stopped_and_restarted_with_their_files() {
     let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
     let mut cluster = crate::containers::cluster(spec).await;
     a_container_that_never_started_can_be_snapshotted(&cluster).await;
+    a_stalled_reader_delays_only_itself(&cluster).await;
     run_cases(&mut cluster, "container").await;
+}
+
+async fn a_stalled_reader_delays_only_itself(cluster: &Cluster) {
+    let script = "until test -e /go; do sleep 0.05; done; busybox seq 3000000; : >/done; sleep 600";
+    let sandbox = create(cluster, "container", "stalled", script, |_| {}).await;
+    start(&sandbox).await;
+    let _reader = sandbox.attach(AttachOptions::default()).await.unwrap();
+    sandbox.write_file("/go", b"").await.unwrap();
+    cluster.wait("the output is written", async || sandbox.read_file("/done", 1).await).await;
+    sandbox.remove(Some(0)).await.unwrap();
 }
 
 async fn run_cases(cluster: &mut Cluster, class: &str) {

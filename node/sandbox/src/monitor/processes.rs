@@ -227,6 +227,7 @@ impl Processes {
             process.log_exec(&self.dir);
             if !process.is_starting() {
                 process.clients.send(&process.record, &mut process.stdio);
+                process.clients.check_stalls(now);
                 process.clients.remove_finished();
             }
             process.suspend_final_output_timeout(time::boottime());

@@ -3,6 +3,7 @@
 use std::{
     io::{Read, Write},
     os::{fd::OwnedFd, unix::net::UnixStream},
+    time::Duration,
 };
 
 use rustix::event::{PollFd, PollFlags};
@@ -13,11 +14,18 @@ use crate::{
     commands::{output::Reader, record::Record},
 };
 
+/// How long a process waits for a late client that reads nothing.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(in crate::monitor) struct Client {
     /// The client's control connection. The client is attached as long as that lasts.
     pub(super) peer_id: u64,
     /// Whether the process waits for this client.
     pub(super) is_starter: bool,
+    /// Whether it has attached to a process that was not started for it.
+    pub(super) is_late: bool,
+    /// The offset at which it has stopped reading, and since when.
+    stall: Option<(u64, Duration)>,
     /// Whether the process ends some time after the last such client has disconnected.
     pub(super) is_owner: bool,
     /// The offset of the next output to send.
@@ -39,6 +47,8 @@ impl Client {
         Self {
             peer_id,
             is_starter: false,
+            is_late: false,
+            stall: None,
             is_owner: false,
             offset: 0,
             info: None,
@@ -53,6 +63,20 @@ impl Client {
     /// Returns whether the client has been sent all output and the exit.
     pub(super) fn is_finished(&self) -> bool {
         self.is_exit_queued && self.unsent.is_empty()
+    }
+
+    /// Lets the process run on without a late client that has stopped reading, such as a pager.
+    pub(super) fn check_stall(&mut self, now: Duration) {
+        let is_blocked = self.is_late && self.is_starter && !self.unsent.is_empty();
+        let earlier = self.stall.filter(|(offset, _)| *offset == self.offset);
+        self.stall = is_blocked.then(|| earlier.unwrap_or((self.offset, now)));
+        if self.stall_deadline().is_some_and(|deadline| deadline <= now) {
+            (self.is_starter, self.stall) = (false, None);
+        }
+    }
+
+    pub(super) fn stall_deadline(&self) -> Option<Duration> {
+        self.stall.map(|(_, since)| since + STALL_TIMEOUT)
     }
 
     /// Returns the descriptor to poll. An idle client has none, since a disconnect also shows on

@@ -101,6 +101,15 @@ impl Clients {
         stdio.output.trim(slowest, self.starter_offset());
     }
 
+    pub(super) fn check_stalls(&mut self, now: Duration) {
+        self.attached.iter_mut().for_each(|client| client.check_stall(now));
+    }
+
+    /// Whether the main process was started for a client.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.reconnect_timeout == Some(AWAITED_TIMEOUT)
+    }
+
     /// Removes the clients that have received everything.
     pub(super) fn remove_finished(&mut self) {
         for client in self.attached.extract_if(.., |client| client.is_finished()) {
@@ -113,6 +122,10 @@ impl Clients {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Duration> {
-        self.expected_starter.map(|(_, deadline)| deadline).into_iter().chain(self.expires_at).min()
+        let stalls = self.attached.iter().filter_map(Client::stall_deadline);
+        stalls
+            .chain(self.expected_starter.map(|(_, deadline)| deadline))
+            .chain(self.expires_at)
+            .min()
     }
 }

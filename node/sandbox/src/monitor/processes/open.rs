@@ -182,6 +182,9 @@ impl Processes {
 
 fn attach(process: &mut Process, request: &Open, mut client: Client) {
     client.is_starter = !request.detach && (request.is_starter || request.start.is_some());
+    // Only a client that reconnects names an offset.
+    let is_expected = process.clients.expected_starter.is_some() || request.offset.is_some();
+    client.is_late = process.is_main() && !(process.clients.is_awaited() && is_expected);
     // Attaching to an exec or a command does not change its lifetime.
     client.is_owner = request.linger.is_some()
         && (request.start.is_some() || process.is_session() || process.is_main());
