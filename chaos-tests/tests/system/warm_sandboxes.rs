@@ -1,6 +1,7 @@
-//! Tests that warm sandboxes yield their node to other pods. Their quota rules are in `e2b/warm.py`.
+//! Tests that warm sandboxes yield their node and quota to other pods. More quota rules are in `e2b/warm.py`.
 
 use boss_chaos_tests::{
+    bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
     manifests::{NAMESPACE, with_requests},
 };
@@ -9,6 +10,8 @@ use boss_proto::{
     v1::{Expiry, Pod, QueueRequest},
     warm,
 };
+
+use crate::snapshots::apply;
 
 /// Returns a pod that needs a quarter of a simulated node.
 fn pod(name: &str) -> Pod {
@@ -43,4 +46,18 @@ async fn a_full_node_gives_up_only_as_many_warm_sandboxes_as_requests_need() {
     let mut queued = pod("queued");
     queued.spec.get_or_insert_default().queue = Some(QueueRequest::default());
     assert_eq!(start(&client, queued).await, "lpqw");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_warm_sandbox_is_deleted_when_another_pod_takes_its_quota() {
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let (cluster, _nodes) = Cluster::start_with_simulated_nodes(spec).await;
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    bossctl.succeed(&["annotate", "namespace", NAMESPACE, "boss.dev/warm-sandboxes=true"]).await;
+    apply(&bossctl, &["kind: ResourceQuota\nmetadata: {name: q}\nspec: {hard: {pods: '2'}}"]).await;
+    start(&client, labelled("warm", warm::EXPIRY_SECONDS)).await;
+    assert_eq!(start(&client, pod("first")).await, "fw");
+    start(&client, pod("second")).await;
+    // The sandbox would expire by itself after twice this time.
+    bossctl.succeed(&["wait", "pod/warm", "--for", "delete", "--timeout", "15s"]).await;
 }

@@ -302,6 +302,12 @@ impl Registry {
         self.ledger.limit(namespace, resource)
     }
 
+    /// Whether warm sandboxes use a resource of which the namespace has more than its quota.
+    #[must_use]
+    pub fn has_warm_above_quota(&self, namespace: &str) -> bool {
+        self.ledger.has_warm_above_quota(namespace)
+    }
+
     /// What is left of that limit.
     #[must_use]
     pub fn quota_left(&self, namespace: &str, resource: QuotaResource) -> Option<u64> {

@@ -27,6 +27,7 @@ mod service;
 mod stateful_set;
 mod volume_claims;
 mod warm_images;
+mod warm_quota;
 
 mod commit;
 mod indexes;
@@ -83,6 +84,7 @@ pub fn start(manager: &Manager, terminated_pods_max: usize, ingress: Option<Sett
     manager.spawn(Reconciler::<FastPools>::new);
     manager.spawn(Reconciler::<FastSandboxes>::new);
     manager.spawn(PoolImages::new);
+    manager.spawn(|context| warm_quota::WarmQuota(context.leader));
     manager.spawn(Reconciler::<VolumeClaims>::new);
     manager.spawn(Reconciler::<Services>::new);
     manager.spawn(Reconciler::<ServiceEndpoints>::new);

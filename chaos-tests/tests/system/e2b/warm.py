@@ -120,10 +120,9 @@ class Warm(unittest.TestCase):
     def test_a_request_gets_the_quota_that_a_warm_sandbox_uses(self):
         # This leaves room for a late warm sandbox of the previous test.
         self.opt_in(5)
-        name = self.warm_up(307)
+        self.warm_up(307)
         self.create(308)
         self.create(309)
-        self.assertNotIn("deletionTimestamp", unclaimed(307)[name]["metadata"])
         self.assertRaisesRegex(Exception, "(?i)timed? ?out", self.create, 307, request_timeout=1)
 
     def test_a_claim_does_not_overtake_a_queued_pod(self):

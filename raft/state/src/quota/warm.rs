@@ -3,7 +3,7 @@
 
 use boss_proto::{key::Key, kind::Kind, queue, v1::Object, warm};
 
-use super::{ObjectChange, measure};
+use super::{ObjectChange, QuotaLedger, measure};
 use crate::{Registry, Rejection, version::WARM_SANDBOXES};
 
 /// The ledger's name for the part of a namespace's usage that is warm. No namespace has this name.
@@ -30,6 +30,15 @@ impl ObjectChange<'_> {
         let [before, after] =
             [self.before, self.after].map(|object| object.filter(|object| !is_warm(object)));
         Self { before, after, ..self }
+    }
+}
+
+impl QuotaLedger {
+    pub(crate) fn has_warm_above_quota(&self, namespace: &str) -> bool {
+        self.used.get(&account(namespace)).into_iter().flatten().any(|(resource, _)| {
+            let limit = self.limit(namespace, *resource);
+            limit.is_some_and(|limit| self.used(namespace, *resource) > limit.into())
+        })
     }
 }
 
