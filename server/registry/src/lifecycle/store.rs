@@ -2,7 +2,7 @@
 //! after the revision before that range. Revisions that no segment covers are gaps.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::Entry},
     fs::{self, File},
     io::{self, ErrorKind},
     os::unix::fs::{FileExt, MetadataExt},
@@ -44,17 +44,22 @@ struct Index {
     settled: u64,
 }
 
+/// The bytes of each namespace, by segment. A segment is read for that only once the log is full.
+type Usage = BTreeMap<u64, BTreeMap<String, usize>>;
+
 pub(super) struct Store {
     directory: PathBuf,
     total_bytes: u64,
     index: Mutex<Index>,
+    usage: Mutex<Usage>,
 }
 
 impl Store {
     /// Reads the headers, and the intact blocks of the segments that were not sealed.
     pub(super) fn open(directory: PathBuf, total_bytes: u64) -> io::Result<Self> {
         files::create_private_directory(&directory)?;
-        let store = Self { directory, total_bytes, index: Mutex::default() };
+        let store =
+            Self { directory, total_bytes, index: Mutex::default(), usage: Mutex::default() };
         for entry in fs::read_dir(&store.directory)? {
             let name = entry?.file_name();
             let after = name.to_str().and_then(|name| name.strip_suffix(".log")?.parse().ok());
@@ -215,19 +220,69 @@ impl Store {
         open.seal()
     }
 
-    /// Deletes the oldest segments while they have expired or the files are too large.
+    /// Deletes the segments that have expired. While the files are too large, the namespace that has
+    /// most loses its oldest events, so that it cannot erase those of others.
     pub(super) fn prune(&self, oldest_ms: u64) {
-        let segments = self.segments(RevisionRange { after: 0, through: u64::MAX });
-        let mut bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
-        for segment in segments {
-            if segment.time_ms >= oldest_ms && bytes <= self.total_bytes {
+        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            let segments = self.segments(RevisionRange { after: 0, through: u64::MAX });
+            let Some(&oldest) = segments.first() else { return };
+            let bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
+            let has_expired = oldest.time_ms < oldest_ms;
+            if !has_expired && bytes <= self.total_bytes {
                 return;
             }
-            bytes -= segment.bytes;
-            self.index().floor = segment.through;
-            self.remove(segment);
+            // The newest segment may still grow.
+            let sealed = &segments[..segments.len() - 1];
+            if has_expired || !self.trim_largest(sealed, &mut usage).unwrap_or(false) {
+                usage.remove(&oldest.after);
+                self.index().floor = oldest.through;
+                self.remove(oldest);
+            }
         }
     }
+
+    /// Removes the events of the largest namespace from its oldest segment. Returns false if the
+    /// oldest segment of all should be deleted instead.
+    fn trim_largest(&self, segments: &[Segment], usage: &mut Usage) -> io::Result<bool> {
+        let read = |Segment { after, through, .. }| RevisionRange { after, through };
+        let mut totals: BTreeMap<String, usize> = BTreeMap::new();
+        for &segment in segments {
+            if let Entry::Vacant(entry) = usage.entry(segment.after) {
+                let events = self.events(segment, read(segment), |_| true)?;
+                entry.insert(bytes_by_namespace(&events.unwrap_or_default()));
+            }
+            for (namespace, bytes) in &usage[&segment.after] {
+                *totals.entry(namespace.clone()).or_default() += bytes;
+            }
+        }
+        let Some((largest, _)) = totals.into_iter().max_by_key(|(_, bytes)| *bytes) else {
+            return Ok(false);
+        };
+        let has_others = usage[&segments[0].after].keys().any(|namespace| *namespace != largest);
+        let found = segments.iter().find(|segment| usage[&segment.after].contains_key(&largest));
+        let Some(&segment) = found.filter(|_| has_others) else { return Ok(false) };
+        let Segment { after, through, time_ms, .. } = segment;
+        let mut events = self.events(segment, read(segment), |_| true)?.unwrap_or_default();
+        events.retain(|event| event.namespace_uid != largest);
+        let mut filter = Filter::default();
+        events.iter().for_each(|event| filter.add(event));
+        let remaining = bytes_by_namespace(&events);
+        let mut file = Header { through, time_ms, filter }.encode();
+        file.extend(segment::encode_block(&Batch { after, through, time_ms, events })?);
+        files::write_atomic(&self.path(after), &file, files::PRIVATE)?;
+        usage.insert(after, remaining);
+        self.publish(Segment { bytes: file.len() as u64, ..segment });
+        Ok(true)
+    }
+}
+
+fn bytes_by_namespace(events: &[LifecycleEvent]) -> BTreeMap<String, usize> {
+    let mut sizes = BTreeMap::new();
+    for event in events {
+        *sizes.entry(event.namespace_uid.clone()).or_default() += event.encoded_len();
+    }
+    sizes
 }
 
 fn read_header(file: &File) -> io::Result<Header> {

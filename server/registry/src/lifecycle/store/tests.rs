@@ -108,6 +108,28 @@ fn the_oldest_segments_are_deleted_by_age_and_by_size() {
 }
 
 #[test]
+fn a_namespace_that_fills_the_log_loses_only_its_own_events() {
+    let directory = TempDir::new().unwrap();
+    let mut store = open(&directory, &[]);
+    let mut first = batch(0, 10);
+    first.events[0].namespace_uid = "quiet".to_owned();
+    let mut appender = Appender::default();
+    for batch in [first.clone(), batch(10, 8_000)] {
+        appender.append(&store, batch).unwrap();
+    }
+    let bytes = |store: &Store| store.index().segments.values().map(|it| it.bytes).sum::<u64>();
+    store.total_bytes = bytes(&store) * 3 / 4;
+    store.prune(0);
+    assert!(bytes(&store) <= store.total_bytes);
+    let reopened = open(&directory, &[]);
+    let quiet = Query { namespace_uid: "quiet".to_owned(), ..everything() };
+    assert_eq!(read(&reopened, quiet), first.events[..1]);
+    let rest = read(&reopened, everything());
+    assert!(rest[0].revision > 10 && rest.last().unwrap().revision == 8_000);
+    assert!(reopened.gaps_after(0).is_empty());
+}
+
+#[test]
 fn a_damaged_segment_becomes_a_gap() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory, &[(0, 3)]);
