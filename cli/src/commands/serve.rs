@@ -32,6 +32,10 @@ use tokio::{
 use self::boxrun_variables::BoxRunVariables;
 use super::port_forward::reverse::open_for_serve;
 
+/// Over plain HTTP, each waiting create holds a connection. At the SDK's default of 200, they would
+/// block the kill that frees a place.
+const E2B_CONNECTIONS: u32 = 20_000;
+
 const ACTION: &str = "cannot serve";
 /// With port 0, how many times to retry when the port after the assigned one is in use.
 const ATTEMPTS_MAX: usize = 16;
@@ -106,7 +110,7 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     terminal::note(&format!("the console is at http://{address}/ui/"));
     terminal::print(&format!(
         "export E2B_API_URL=http://{address}\nexport E2B_SANDBOX_URL=http://{traffic_address}\n\
-         export E2B_VOLUME_API_URL=http://{address}\n\
+         export E2B_VOLUME_API_URL=http://{address}\nexport E2B_MAX_CONNECTIONS={E2B_CONNECTIONS}\n\
          export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n{trust}{docker}",
         address.ip(),
         address.port(),
