@@ -7,6 +7,9 @@ use crate::v1::{NetworkGroup, Pod};
 /// The group of the pods that list none. It does not isolate its members, and has no aliases.
 pub const DEFAULT: &str = "default";
 
+/// The most aliases of a pod in one group. A reverse lookup of the pod returns the first.
+pub const ALIASES_MAX: usize = 32;
+
 /// The condition of a member that holds the address in its status, even if no container runs yet.
 pub const ADDRESS_CONDITION: &str = "PodReadyToStartContainers";
 

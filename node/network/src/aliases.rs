@@ -24,6 +24,9 @@ pub(super) struct Aliases {
     clients: BTreeMap<IpAddr, Member>,
     /// The addresses of each alias, by group id.
     groups: BTreeMap<u32, BTreeMap<String, Vec<Ipv4Addr>>>,
+    /// The first alias of each address, by group id.
+    #[serde(default)]
+    names: BTreeMap<u32, BTreeMap<Ipv4Addr, String>>,
 }
 
 /// A pod on this node that is in network groups.
@@ -36,12 +39,17 @@ pub(super) struct Member {
 
 impl Aliases {
     pub(super) fn new(clients: BTreeMap<IpAddr, Member>, address_groups: &[AddressGroup]) -> Self {
-        let mut aliases = Self { clients, groups: BTreeMap::new() };
+        let mut aliases = Self { clients, ..Self::default() };
         for group in address_groups {
             for alias in &group.aliases {
                 let names = aliases.groups.entry(group.id).or_default();
                 let addresses = names.entry(alias.name.to_ascii_lowercase()).or_default();
-                addresses.push(Ipv4Addr::from_bits(alias.address));
+                let address = Ipv4Addr::from_bits(alias.address);
+                addresses.push(address);
+                if static_address(&alias.name).is_none() {
+                    let names = aliases.names.entry(group.id).or_default();
+                    names.entry(address).or_insert_with(|| alias.name.clone());
+                }
             }
         }
         aliases
@@ -61,12 +69,20 @@ impl Aliases {
         targets
     }
 
-    /// Responds to a query for an alias in one of the client's groups.
+    /// Responds to a query for an alias or an address in one of the client's groups.
     pub(super) fn resolve(&self, query: &[u8], client: IpAddr, is_tcp: bool) -> Option<Vec<u8>> {
         let Member { namespace, group_ids, links } = self.clients.get(&client)?;
         let query = Packet::parse(query).ok()?;
         let name = query.questions.first()?.qname.to_string().to_ascii_lowercase();
         let name = name.trim_end_matches('.');
+        if let Some(address) = directory::reversed_address(name) {
+            let name_in = |id| {
+                // A static address stands for the pod that has it as an alias.
+                let pods = self.groups.get(id)?.get(&address.to_string());
+                self.names.get(id)?.get(pods.and_then(|pods| pods.first()).unwrap_or(&address))
+            };
+            return directory::name_response(&query, group_ids.iter().find_map(name_in)?, is_tcp);
+        }
         // Resolvers try the search domains first, and BusyBox's nslookup fails unless all answer.
         let own_domain = format!("{namespace}.{DOMAIN}");
         let domains = [own_domain.as_str(), DOMAIN, ZONE];

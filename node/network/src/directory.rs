@@ -109,10 +109,7 @@ impl Directory {
         let name = first_question.qname.to_string().trim_end_matches('.').to_ascii_lowercase();
         let (zone, records) = match strip_domain(&name, ZONE) {
             Some(relative_name) => (ZONE, Some(self.find(relative_name))),
-            None => (
-                REVERSE_ZONE,
-                strip_domain(&name, REVERSE_ZONE).and_then(|labels| self.reverse(labels)),
-            ),
+            None => (REVERSE_ZONE, reversed_address(&name).and_then(|it| self.reverse(it))),
         };
         let records = match records {
             None => return Resolution::Forward,
@@ -144,11 +141,8 @@ impl Directory {
         encode_truncated(reply, size_max).map_or(Resolution::Forward, Resolution::Response)
     }
 
-    /// The names of an address whose octets are given in reverse order; `None` for an address
-    /// outside the cluster.
-    fn reverse(&self, reversed_octets: &str) -> Option<Records> {
-        let address =
-            Ipv4Addr::from_bits(reversed_octets.parse::<Ipv4Addr>().ok()?.to_bits().swap_bytes());
+    /// The names of an address; `None` for an address outside the cluster.
+    fn reverse(&self, address: Ipv4Addr) -> Option<Records> {
         let mut names = Vec::new();
         for (service, entry) in &self.0 {
             if entry.address == Some(address) {
@@ -313,6 +307,24 @@ pub(super) fn address_response(
     // The name is copied, because it need not be a valid host name.
     for answer in &mut reply.answers {
         answer.name = question.qname.clone().into_owned();
+    }
+    encode_truncated(reply, response_bytes_max(query, is_tcp))
+}
+
+/// Returns the address that a reverse lookup asks for.
+pub(super) fn reversed_address(name: &str) -> Option<Ipv4Addr> {
+    let octets: Ipv4Addr = strip_domain(name, REVERSE_ZONE)?.parse().ok()?;
+    Some(Ipv4Addr::from_bits(octets.to_bits().swap_bytes()))
+}
+
+/// Builds the response to a reverse lookup of an address that has this name.
+pub(super) fn name_response(query: &Packet<'_>, name: &str, is_tcp: bool) -> Option<Vec<u8>> {
+    let question = query.questions.first()?;
+    let mut reply = reply_to(query);
+    reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
+    if matches!(question.qtype, QTYPE::TYPE(TYPE::PTR) | QTYPE::ANY) {
+        let data = RData::PTR(Name::new_unchecked(name).into_owned().into());
+        reply.answers.push(record(&question.qname.to_string(), data));
     }
     encode_truncated(reply, response_bytes_max(query, is_tcp))
 }

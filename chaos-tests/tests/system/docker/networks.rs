@@ -57,6 +57,10 @@ fn a_container_shares_the_network_of_another_until_that_one_stops() {
         docker.run("exec app busybox httpd").await;
         docker.run(&format!("exec owner {CONNECT} 127.0.0.1 80 -e busybox true")).await;
         docker.run(&format!("exec peer {CONNECT} owner 80 -e busybox true")).await;
+        docker.run(&format!("exec peer {CONNECT} owner.net 80 -e busybox true")).await;
+        let address = field(docker, "owner", "status.podIP").await;
+        let names = docker.run(&format!("exec peer busybox nslookup {address}")).await;
+        assert!(names.contains("name = owner.net"), "{names}");
         let chained = format!("run --rm --network container:app {IMAGE} busybox hostname");
         assert_eq!(docker.run(&chained).await, "box");
         conflicting_operations_are_refused(docker).await;

@@ -108,7 +108,14 @@ impl Endpoint {
             Some((name.rsplit('/').next()?.to_owned(), target.to_owned()))
         });
         let mut aliases = self.dns_names(container);
+        // A reverse lookup returns the first alias.
+        let mut qualified: Vec<_> =
+            aliases.iter().map(|name| format!("{name}.{network}")).collect();
+        qualified.sort_by_key(|name| *name != format!("{}.{network}", container.name));
+        qualified.retain(|name| network_groups::is_valid_alias(name) && !aliases.contains(name));
         aliases.extend(self.static_address().map(str::to_owned));
+        qualified.truncate(network_groups::ALIASES_MAX.saturating_sub(aliases.len()));
+        aliases.splice(..0, qualified);
         v1::NetworkGroup { name: ids::object_name(network), aliases, links: links.collect() }
     }
 }

@@ -1,7 +1,8 @@
 //! Validation of a pod's network groups.
 
 use boss_proto::{
-    labels, network_groups,
+    labels,
+    network_groups::{self, ALIASES_MAX},
     v1::{Network, NetworkGroup},
 };
 
@@ -9,7 +10,6 @@ use super::Report;
 
 const FIELD: &str = "spec.network.groups";
 const GROUPS_MAX: usize = 32;
-const ALIASES_MAX: usize = 32;
 const LINKS_MAX: usize = 128;
 
 pub(super) fn check(network: &Network, report: &mut Report) {
