@@ -1,7 +1,16 @@
-//! Decides which pods a drain evicts, and warns about the data that stays on the node.
+//! Drains a node. A client requests that in the Node, and the leader runs the procedure with that
+//! client's permissions. This file decides which pods a drain evicts, and warns about the data that
+//! stays on the node.
 
+mod deadline;
+mod evict;
 mod image_indexes;
+mod moves;
 mod only_copies;
+mod plan;
+mod procedure;
+mod replacements;
+mod request;
 mod snapshots;
 
 use boss_proto::{
@@ -15,6 +24,8 @@ use boss_proto::{
 pub use self::{
     image_indexes::RemainingImageIndex,
     only_copies::Drained,
+    plan::Step,
+    procedure::{Report, failure},
     snapshots::{RemainingSnapshot, is_ready},
 };
 use crate::{Client, Query};

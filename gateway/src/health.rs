@@ -122,7 +122,14 @@ fn node_health(node: &v1::Node) -> Health {
         let cause = format!("it cannot run containers: {}", broken.reason);
         return Health::new(Tone::Bad, "Degraded").because(&cause);
     }
-    if node.spec.as_ref().is_some_and(|spec| spec.unschedulable) {
+    let drain = node.status.as_ref().and_then(|status| status.drain.as_ref());
+    if node.spec.iter().any(|spec| spec.drain.is_some()) {
+        let last = drain.and_then(|drain| drain.messages.last());
+        Health::new(Tone::Busy, "Draining").because(last.map_or("", |message| &message.text))
+    } else if let Some(failure) = drain.and_then(|drain| drain.failure.as_ref()) {
+        let cause = format!("{}: {}", failure.action, failure.message);
+        Health::new(Tone::Bad, "DrainFailed").because(&cause)
+    } else if node.spec.as_ref().is_some_and(|spec| spec.unschedulable) {
         Health::new(Tone::Idle, "Cordoned")
     } else {
         Health::new(Tone::Ok, "Ready")

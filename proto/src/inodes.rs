@@ -24,6 +24,8 @@ pub const CHANGED: &str = "InodesChanged";
 pub const STILL_IN_USE: &str = "the pod keeps running, with InodesInUse";
 /// The field manager with which a drain requests its moves.
 pub const DRAIN_FIELD_MANAGER: &str = "bossctl-drain";
+/// Like [`DRAIN_FIELD_MANAGER`], for moves that queue a pod to resume if no node has room to run it.
+pub const QUEUEING_DRAIN_FIELD_MANAGER: &str = "bossctl-drain-queue";
 /// The key that lists such files in the image configuration of a snapshot with memory.
 const CONFIG_KEY: &str = "inodesInUse";
 

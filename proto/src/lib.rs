@@ -16,6 +16,7 @@ pub mod custom;
 pub mod defaults;
 pub mod disk;
 pub mod disk_speed;
+pub mod drains;
 pub mod egress;
 pub mod extended_resources;
 pub mod features;

@@ -22,6 +22,10 @@ pub const WEIGHT: &str = "boss.dev/queue-weight";
 /// The annotation with a namespace's [`Guarantee`].
 pub const GUARANTEED: &str = "boss.dev/queue-guaranteed";
 
+/// How long a sandbox for which a drain has found no room stays in the queue. Without a timeout, it
+/// would wait only for the node that stores it.
+pub const DRAIN_TIMEOUT_SECONDS: u32 = 3_600;
+
 const WEIGHT_MAX: u32 = 10_000;
 
 /// Returns the pod's request, while it is in the queue.

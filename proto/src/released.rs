@@ -21,7 +21,7 @@ use self::words::ReleasedValues;
 use crate::{v1::Object, wire::Wire};
 
 /// The apply versions before the newest, each with the list of fields that its servers know.
-const RELEASED: [(u32, &str); 14] = [
+const RELEASED: [(u32, &str); 15] = [
     (5, include_str!("released/5.txt")),
     (6, include_str!("released/6.txt")),
     (7, include_str!("released/7.txt")),
@@ -36,9 +36,10 @@ const RELEASED: [(u32, &str); 14] = [
     (16, include_str!("released/16.txt")),
     (17, include_str!("released/17.txt")),
     (18, include_str!("released/18.txt")),
+    (19, include_str!("released/19.txt")),
 ];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 19;
+pub const NEWEST: u32 = 21;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

@@ -395,7 +395,7 @@ impl App {
             .with_revocation_status(revocation_status.clone())
             .with_catch_up(catch_up(&raft))
             .with_incarnation(config.cluster_id.clone(), current_incarnation(&raft));
-        let compat = serve_clients(
+        let (compat, client) = serve_clients(
             &groups.serving,
             listeners.api,
             clients_authorize,
@@ -465,6 +465,7 @@ impl App {
             terminated_pods_max: config.terminated_pods_max,
             usage_interval: config.usage_interval,
             authenticator: Some(services.authenticator.clone()),
+            client: Some(client),
             ingress: config.ingress.clone(),
         });
         tracing::info!(

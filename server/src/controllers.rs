@@ -22,6 +22,8 @@ pub struct ControllerDeps {
     pub usage_interval: Duration,
     /// Provides the CA bundle and verifies tokens. Without it, neither is published.
     pub authenticator: Option<Authenticator>,
+    /// A client of this server's own API. Without it, no node is drained.
+    pub client: Option<boss_client::Client>,
     /// The Ingress settings of this server.
     pub ingress: Option<Settings>,
 }
@@ -34,6 +36,7 @@ pub fn start(deps: ControllerDeps) {
         deps.usage_interval,
         deps.dispatcher,
         deps.authenticator,
+        deps.client,
     );
     boss_server_placement::start(&manager, &deps.place_on_create);
     boss_server_workloads::start(&manager, deps.terminated_pods_max, deps.ingress);

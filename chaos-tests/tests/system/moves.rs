@@ -1,6 +1,7 @@
 //! Tests moving containers between nodes, and hibernating them into a bucket.
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
+mod drains;
 mod long;
 mod stopped;
 

@@ -192,7 +192,10 @@ pub(super) async fn evict(call: &ApiRequest, pod: &Key) -> Result<Response<Body>
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     let options = eviction.delete_options.unwrap_or_default().resolve(&call.params)?;
-    call.client.evict(pod, &options).await.map_err(|error| Status::for_object(&error, pod))?;
+    // After a move the pod has another uid, which `kubectl drain` takes for its deletion.
+    if !call.client.move_instead_of_evicting(pod, &options).await {
+        call.client.evict(pod, &options).await.map_err(|error| Status::for_object(&error, pod))?;
+    }
     let mut success = status::success();
     success["code"] = StatusCode::CREATED.as_u16().into();
     Ok(response::json(StatusCode::CREATED, &success))

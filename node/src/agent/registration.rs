@@ -322,6 +322,7 @@ impl Registration {
             pod_ranges_max: RANGES_PER_NODE_MAX as u32,
             pod_addresses: self.networks.addresses_in_use(),
             wireguard_public_key: self.networks.wireguard_public_key().into(),
+            drain: None,
         }
     }
 }
@@ -409,6 +410,7 @@ async fn addresses_changed(changes: &mut watch::Receiver<()>, client: &Client) {
 fn merge(mut status: v1::NodeStatus, stored: Option<&v1::NodeStatus>) -> v1::NodeStatus {
     let Some(stored) = stored else { return status };
     status.conditions = stored.conditions.clone();
+    status.drain = stored.drain.clone();
     boss_proto::extended_resources::keep_advertised(stored, &mut status);
     let stored_providers = stored
         .runtime_capabilities

@@ -132,6 +132,10 @@ const BUILD_CAUSES: ApplyVersion = ApplyVersion(19);
 /// hibernated pod that uses it can still wake.
 pub(super) const STORED_CLAIM_PROTECTION: ApplyVersion = ApplyVersion(20);
 
+/// Since this version the leader drains nodes, and a status update can change annotations. Older
+/// servers would drop the request, its status and those annotations.
+const DRAINS: ApplyVersion = ApplyVersion(21);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -140,7 +144,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = STORED_CLAIM_PROTECTION;
+    pub const NEWEST: Self = DRAINS;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -171,6 +175,8 @@ impl ApplyVersion {
     pub const WITH_REQUEST_FIELDS: Self = REQUEST_FIELDS;
     /// The first version with `status.exitCode` and `status.cause` of builds.
     pub const WITH_BUILD_CAUSES: Self = BUILD_CAUSES;
+    /// The first version with `spec.drain` of nodes, and `status.lastMove.queueResume` of pods.
+    pub const WITH_DRAINS: Self = DRAINS;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

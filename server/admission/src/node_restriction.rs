@@ -170,7 +170,9 @@ fn check_own_pod(node: &NodeName, pod: &v1::Pod) -> Result<(), Refusal> {
 /// Rejects changes with which an agent could attract pods to its node or have other objects
 /// deleted.
 fn check_node_change(stored: Option<&v1::Node>, new: &v1::Node) -> Result<(), Refusal> {
-    let spec = |node: &v1::Node| node.spec.clone().unwrap_or_default();
+    // Admission keeps the stored drain, whatever an agent sends.
+    let spec =
+        |node: &v1::Node| v1::NodeSpec { drain: None, ..node.spec.clone().unwrap_or_default() };
     if stored.map(spec).unwrap_or_default() != spec(new) {
         return Err(Refusal::Forbidden {
             reason: "an agent may not change its node's taints or schedulability".to_owned(),

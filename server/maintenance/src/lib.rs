@@ -9,6 +9,7 @@ mod bootstrap;
 mod bucket;
 mod credential_ca;
 mod definitions;
+mod drains;
 mod event_retention;
 mod garbage;
 mod image_indexes;
@@ -31,8 +32,10 @@ mod usage;
 
 use std::{sync::Arc, time::Duration};
 
+use boss_client::Client;
 use boss_server_access::auth::Authenticator;
 use boss_server_controller::Manager;
+use boss_server_membership::token_issuer::Issuer;
 use boss_server_registry::lifecycle::Dispatcher;
 
 use self::{
@@ -52,6 +55,7 @@ pub fn start(
     usage_interval: Duration,
     dispatcher: Option<Arc<Dispatcher>>,
     authenticator: Option<Authenticator>,
+    client: Option<Client>,
 ) {
     manager.spawn(|context| {
         NodeHealth::new(context.leader, context.sessions, context.clock, context.events)
@@ -92,6 +96,13 @@ pub fn start(
         });
     }
     if let Some(authenticator) = authenticator {
+        if let Some(client) = client {
+            let cluster_id = authenticator.cluster_id().clone();
+            manager.spawn(move |context| {
+                let issuer = Issuer::new(cluster_id.clone(), context.sealer.clone());
+                drains::Drains::new(context, client.clone(), issuer)
+            });
+        }
         let tls = authenticator.tls().clone();
         manager.spawn(|context| CredentialCa::new(context.leader, context.sealer));
         manager.spawn(|context| KubernetesService::new(context.leader));

@@ -16,7 +16,7 @@ use boss_proto::{
     kind::Kind,
     limits::TOKEN_LIFETIME_MAX,
     object::Resource,
-    v1::{CreateTokenResponse, SigningKey, TokenServiceAccount, TokenUser},
+    v1::{CreateTokenResponse, NodeDrainUser, SigningKey, TokenServiceAccount, TokenUser},
 };
 use boss_raft_state::{
     Record, View,
@@ -170,6 +170,24 @@ fn account_subject(view: &View, account: BoundObject, bindings: BossClaims) -> S
         service_account: Some(account),
         ..bindings
     };
+    Subject { sub, name, groups, boss_claims, login: None }
+}
+
+/// Builds the subject for the user who has requested a drain. Admission has recorded that user.
+#[must_use]
+pub fn drain_subject(user: NodeDrainUser) -> Subject {
+    let NodeDrainUser { name, mut groups, generation, service_account } = user;
+    groups.retain(|group| group != auth::AUTHENTICATED_GROUP);
+    let service_account = service_account.map(|it| BoundObject {
+        namespace: it.namespace,
+        name: it.name,
+        uid: it.uid,
+    });
+    let sub = match &service_account {
+        Some(account) => auth::service_account_uid(&account.uid),
+        None => format!("user:{name}"),
+    };
+    let boss_claims = BossClaims { generation, service_account, ..BossClaims::default() };
     Subject { sub, name, groups, boss_claims, login: None }
 }
 

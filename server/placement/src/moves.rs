@@ -143,7 +143,7 @@ impl Moves {
             step = match self.admission.create(view, restore::successor(view, pod, now_ms).into()) {
                 Err(refusal) => refused(record, &refusal, now_ms),
                 Ok(_) => match self.scheduler.with_state(view, |state| state.place_move(record)) {
-                    Some(target) => plan::with_target(pod, target),
+                    Some(target) => plan::with_target(view, pod, target),
                     None => MoveStep::Wait(now_ms + RETRY_MS),
                 },
             };

@@ -199,6 +199,7 @@ pub(super) fn first_target(
 pub(super) fn stays_hibernated(pod: &Pod) -> bool {
     let state = hibernation::last_move(pod).and_then(|progress| progress.run_state.parse().ok());
     state.or_else(|| hibernation::run_state(pod)) == Some(RunState::Hibernated)
+        || hibernation::active_move(pod).is_some_and(|(progress, _)| progress.queue_resume)
 }
 
 /// Returns the node whose resources a move holds, until the successor is bound to it.

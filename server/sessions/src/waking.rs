@@ -23,6 +23,7 @@ use boss_raft_state::{
 use boss_server_access::error::Error;
 use boss_server_objects::{derived_pod, moves};
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 use tonic::Code;
 
 use super::Sessions;
@@ -31,6 +32,8 @@ use super::Sessions;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a caller waits for the leader to find another node after a failed restore.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a reader lets an evicted pod sleep, so that whatever needed its room can take it.
+const EVICTION_BACKOFF: Duration = Duration::from_secs(10);
 /// How often the leader repeats a wake-up after another write to the pod.
 const CONFLICTS_MAX: usize = 16;
 /// The name under which the leader wakes pods.
@@ -43,7 +46,8 @@ pub enum IfHibernated {
     Wake,
     /// Wakes any pod.
     Resume,
-    /// A reader whose stream the hibernation has ended must not undo the hibernation.
+    /// A reader whose stream the hibernation has ended must not undo the hibernation, unless Boss has
+    /// chosen it. That is only a delay.
     Fail,
 }
 
@@ -62,12 +66,17 @@ impl IfHibernated {
             // E2B's pause lifts the timeout, and only its resume sets a new one. An idle sandbox has none.
             Self::Wake => {
                 hibernation::annotation(pod, boss_proto::annotations::E2B_SANDBOX).is_none()
-                    || inodes::automatic_cause(pod) == Some(inodes::Cause::Idle)
+                    || inodes::automatic_cause(pod).is_some()
             }
             Self::Resume => true,
-            Self::Fail => false,
+            Self::Fail => is_evicted(pod) && Self::Wake.wakes(pod, now_ms),
         }
     }
+}
+
+/// Whether the pod was hibernated because it could not keep running.
+fn is_evicted(pod: &Pod) -> bool {
+    inodes::automatic_cause(pod) == Some(inodes::Cause::Eviction)
 }
 
 /// Returns the sandbox id of a pod that is hibernated, waking or paused for a move.
@@ -125,7 +134,7 @@ impl Sessions {
             };
             // The last move before this call asked for the wake-up. A later one is its result.
             let mut earlier_move = None;
-            let mut fallback_deadline = None;
+            let (mut fallback_deadline, mut retry_at) = (None, None);
             loop {
                 let view = self.deps.handle.view();
                 let record =
@@ -143,7 +152,7 @@ impl Sessions {
                     Availability::Pending => {}
                     Availability::Failed(problem) if moves::needs_another_node(pod) => {
                         let deadline = *fallback_deadline
-                            .get_or_insert_with(|| tokio::time::Instant::now() + FALLBACK_TIMEOUT);
+                            .get_or_insert_with(|| Instant::now() + FALLBACK_TIMEOUT);
                         match tokio::time::timeout_at(deadline, changes.next()).await {
                             Ok(Ok(_)) => continue,
                             _ => return Err(cannot_wake(&problem)),
@@ -152,7 +161,7 @@ impl Sessions {
                     Availability::Failed(problem) => return Err(cannot_wake(&problem)),
                     // The scheduler wakes a queued pod when its turn comes.
                     Availability::Hibernated
-                        if if_hibernated == IfHibernated::Wake
+                        if if_hibernated != IfHibernated::Resume
                             && boss_proto::queue::request(pod).is_some() => {}
                     Availability::Hibernated
                         if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>
@@ -165,6 +174,20 @@ impl Sessions {
                             reason: NOT_RUNNING,
                             message,
                         });
+                    }
+                    Availability::Hibernated if if_hibernated == IfHibernated::Fail => {
+                        let deadline =
+                            *retry_at.get_or_insert_with(|| Instant::now() + EVICTION_BACKOFF);
+                        // While there is no room, a reader keeps waiting.
+                        if Instant::now() >= deadline {
+                            retry_at = None;
+                            self.request_wake(key, sandbox_uid).await?;
+                        } else if let Ok(Err(WatchError::Closed)) =
+                            tokio::time::timeout_at(deadline, changes.next()).await
+                        {
+                            return Err(stopping());
+                        }
+                        continue;
                     }
                     Availability::Hibernated => {
                         let last = hibernation::last_move(pod).cloned().unwrap_or_default();
@@ -182,7 +205,7 @@ impl Sessions {
                     }
                 }
                 if let Err(WatchError::Closed) = changes.next().await {
-                    return Err(Error::Unavailable("the server is stopping".to_owned()));
+                    return Err(stopping());
                 }
             }
         })
@@ -273,6 +296,10 @@ fn wake_operation(view: &View, key: &Key, sandbox_uid: &str, now_ms: u64) -> Opt
         action: Some(Action::Update(Update { object: Some(pod.into()) })),
         ..Operation::default()
     })
+}
+
+fn stopping() -> Error {
+    Error::Unavailable("the server is stopping".to_owned())
 }
 
 fn no_leader() -> Error {

@@ -37,6 +37,7 @@ pub(super) struct Apis {
     kubernetes: kubernetes::Api,
     pub(super) compat: compat::Api,
     console: Console,
+    pub(super) client: Client,
 }
 
 impl Apis {
@@ -100,14 +101,18 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
         },
         services.access_tokens.clone(),
     );
-    let kubernetes =
-        kubernetes::Api::new(kubernetes::Config { client, host: host(), clock, tasks });
+    let kubernetes = kubernetes::Api::new(kubernetes::Config {
+        client: client.clone(),
+        host: host(),
+        clock,
+        tasks,
+    });
     let provider = services.provider.as_ref().map(|provider| {
         let Settings { issuer, client_id, scope, ca, .. } = provider.settings();
         IdentityProvider::new(issuer, client_id, scope.as_deref(), ca.as_deref())
     });
     let console = Console::with_login(kubernetes.clone(), provider);
-    Apis { kubernetes, compat, console }
+    Apis { kubernetes, compat, console, client }
 }
 
 struct LocalHost {

@@ -71,19 +71,19 @@ pub(super) fn current_incarnation(raft: &Handle) -> CurrentIncarnation {
 }
 
 /// Serves clients and nodes until the tasks are cancelled. Returns the compatibility APIs, which the
-/// sandbox proxy shares.
+/// sandbox proxy shares, and a client of the API.
 pub(super) fn serve_clients(
     tasks: &Tasks,
     listener: tls::Listener,
     authorize: AuthorizeLayer,
     services: &Services,
     agents_runtime: Option<runtime::Handle>,
-) -> boss_gateway::compat::Api {
+) -> (boss_gateway::compat::Api, boss_client::Client) {
     let token = tasks.token();
     let placement = boss_server_placement::routes(services.reads.clone(), services.clock.clone());
     let grpc = authorize.layer(services.for_clients(placement, token.clone()));
     let http = http_apis::mount(Grpc::new(grpc.clone()), services, tasks);
-    let compat = http.compat.clone();
+    let shared = (http.compat.clone(), http.client.clone());
     let service = ContentTypeRouter { grpc, http: http.clone() };
     let agents = agents_runtime.map(|runtime| {
         // The listener's connection limit also limits this channel.
@@ -127,7 +127,7 @@ pub(super) fn serve_clients(
             tracing::error!(%error, "serving the API failed");
         }
     });
-    compat
+    shared
 }
 
 /// Returns whether the peer is an agent. Used only to choose a runtime, never for authorization.

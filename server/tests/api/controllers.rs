@@ -95,6 +95,7 @@ impl Leader {
         let place_on_create = PlaceOnCreate::default();
         let placer = place_on_create.placer();
         controllers::start(controllers::ControllerDeps {
+            client: None,
             shared: ManagerDeps {
                 handle: handle.clone(),
                 clock: clock.clone(),

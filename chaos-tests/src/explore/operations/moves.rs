@@ -15,6 +15,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     operation!("move", Model::exists, move_sandbox).weight(5),
     operation!("move-with-kill", Model::is_running, move_with_kill).on_cluster().weight(2),
     operation!("drain", Model::exists, drain).on_cluster(),
+    operation!("drain-with-kill", Model::exists, drain_with_kill).on_cluster(),
 ];
 
 async fn move_sandbox(world: &mut World, step: Step) -> Done {
@@ -65,8 +66,28 @@ async fn move_with_kill(world: &mut World, step: Step) -> Done {
 }
 
 async fn drain(world: &mut World, step: Step) -> Done {
-    let node = world.cluster.node_name(step.pick(0, &Vec::from_iter(0..NODES))).to_owned();
-    let output = world.run("", &format!("drain {node} --wait-timeout 90s")).await?;
+    run_drain(world, step, false).await
+}
+
+async fn drain_with_kill(world: &mut World, step: Step) -> Done {
+    run_drain(world, step, true).await
+}
+
+async fn run_drain(world: &mut World, step: Step, has_kill: bool) -> Done {
+    let question = u16::from(has_kill);
+    let node = world.cluster.node_name(step.pick(question, &Vec::from_iter(0..NODES))).to_owned();
+    let command = world.spawn("", &format!("drain {node} --wait-timeout 90s"), None);
+    if has_kill {
+        checks::eventually(async || {
+            if !command.process().is_running() || is_any_moving(world).await {
+                return Ok(());
+            }
+            Err(Guarantee::DoesWhatItSays.violated("a drain neither moves nor ends", &*node))
+        })
+        .await?;
+        kills::kill(world, step).await?;
+    }
+    let output = world.finish(command).await?;
     world.must("", &format!("uncordon {node}")).await?;
     let text = output.stdout + &output.stderr;
     for slot in (0..SLOTS).filter(|slot| world.model.exists(*slot)).collect::<Vec<_>>() {
@@ -88,6 +109,15 @@ async fn drain(world: &mut World, step: Step) -> Done {
         }
     }
     Ok(())
+}
+
+async fn is_any_moving(world: &World) -> bool {
+    for slot in (0..SLOTS).filter(|slot| world.model.exists(*slot)) {
+        if world.pod(slot).await.is_some_and(|pod| moves::active_move(&pod).is_some()) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The node of the slot's sandbox. It is empty while the sandbox is in the bucket.

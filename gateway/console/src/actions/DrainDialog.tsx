@@ -1,4 +1,4 @@
-// Drains a node, after showing what that would evict.
+// Drains a node, after showing what that would move and evict.
 
 import { useState } from "preact/hooks";
 import { call } from "../api/http.ts";
@@ -9,18 +9,19 @@ import { FormDialog } from "../components/overlays.tsx";
 import { plural, visible } from "../model/format.ts";
 
 interface Outcome {
-  pods: { namespace: string; name: string; state: string; message?: string }[];
+  pods: { namespace: string; name: string; state: string }[];
   warnings?: string[];
 }
 
 const STATES: Record<string, string> = {
+  moved: "will be moved",
   evicted: "will be evicted",
   needsForce: "has no workload that would replace it",
   needsDeleteEmptyDirData: "has an emptyDir volume",
 };
 
 const lines = (pods: Outcome["pods"]) =>
-  pods.map((pod) => `${pod.namespace}/${pod.name}: ${pod.message ?? STATES[pod.state] ?? pod.state}`).join("\n");
+  pods.map((pod) => `${pod.namespace}/${pod.name}: ${STATES[pod.state] ?? pod.state}`).join("\n");
 
 export function DrainDialog({ item: { name } }: { item: Item }) {
   const [force, setForce] = useState(false);
@@ -30,9 +31,9 @@ export function DrainDialog({ item: { name } }: { item: Item }) {
   const needs = (state: string) => plan?.pods.some((pod) => pod.state === state);
   const drain = async () => {
     const { pods } = await call<Outcome>("drain", options);
-    const left = pods.filter((pod) => pod.state !== "evicted");
-    if (left.length === 0) return `Drained ${name}: evicted ${plural(pods.length, "sandbox", "sandboxes")}`;
-    throw new Error(`These remain on the node. Drain again once they can be evicted.\n${lines(left)}`);
+    const blocked = pods.filter((pod) => pod.state.startsWith("needs"));
+    if (blocked.length === 0) return `Draining ${plural(pods.length, "sandbox", "sandboxes")} from ${name}`;
+    throw new Error(`These cannot leave the node.\n${lines(blocked)}`);
   };
   return (
     <FormDialog
@@ -42,7 +43,7 @@ export function DrainDialog({ item: { name } }: { item: Item }) {
       isDisabled={!plan || needs("needsForce") || needs("needsDeleteEmptyDirData")}
       onSubmit={drain}
     >
-      <p>The node is cordoned, and its sandboxes are evicted, except for those of DaemonSets.</p>
+      <p>The node is cordoned, and its sandboxes are moved or evicted, except for those of DaemonSets.</p>
       <Failure problem={error} />
       {!plan && !error && <Loading />}
       {plan && plan.pods.length > 0 && <Code label="Sandboxes on the node">{visible(lines(plan.pods))}</Code>}
@@ -51,7 +52,7 @@ export function DrainDialog({ item: { name } }: { item: Item }) {
       ))}
       {(force || needs("needsForce")) && (
         <Check checked={force} onChange={setForce}>
-          Delete sandboxes without a workload, with their files
+          Delete sandboxes without a workload that cannot move, with their files
         </Check>
       )}
       {(deleteEmptyDirData || needs("needsDeleteEmptyDirData")) && (

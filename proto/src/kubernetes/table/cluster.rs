@@ -69,11 +69,12 @@ fn nodes() -> Vec<Row> {
     vec![
         row("Node").defaults(json!({"spec": {}, "status": {}})),
         row("NodeSpec")
+            .internal(&["drain"])
             .derived(json!({"podCIDR": "string"}))
             .informative(json!({"providerID": "string"})),
         row("Taint").informative(json!({"timeAdded": "time"})),
         row("NodeStatus")
-            .internal(&["podAddresses", "podCIDRs", "podRangesMax", "runtimeCapabilities", "wireguardPublicKey"])
+            .internal(&["drain", "podAddresses", "podCIDRs", "podRangesMax", "runtimeCapabilities", "wireguardPublicKey"])
             .types(json!({"addresses": [{"address": "string", "type": "string"}]}))
             .defaults(json!({"nodeInfo": {}})),
         row("NodeImage").internal(&["digest", "imported", "size"]).derived(json!({"sizeBytes": "integer"})),

@@ -1,6 +1,6 @@
 //! The admission handlers of namespaces, nodes and the other kinds that describe the cluster.
 
-use boss_proto::{extended_resources, v1};
+use boss_proto::{extended_resources, kind::Kind, lifetime, v1};
 use boss_server_access::error::Refusal;
 
 use super::{Handler, Request};
@@ -37,6 +37,11 @@ fn check_warm_sandboxes(namespace: &v1::Namespace, report: &mut Report) {
 }
 
 impl Handler for v1::Node {
+    fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        prepare_drain(self, request);
+        Ok(())
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         node::check(self, report);
         image_pulls::check_node(request.old(), self, report);
@@ -51,6 +56,7 @@ impl Handler for v1::Node {
     fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
         let stored = request.old::<Self>().and_then(|old| old.status.as_ref());
         if let (Some(stored), Some(status)) = (stored, &mut self.status) {
+            status.drain.clone_from(&stored.drain);
             if request.context.identity.node().is_some() {
                 // Agents of 0.4.0 drop the field.
                 extended_resources::keep_advertised(stored, status);
@@ -60,6 +66,33 @@ impl Handler for v1::Node {
         }
         node::check_status(self.status.as_ref(), report);
         request.context.check_node_encryption(request.old(), self, report)
+    }
+}
+
+/// Records who has requested a drain, which then has that user's permissions. Any change is a new request.
+fn prepare_drain(node: &mut v1::Node, request: &Request<'_>) {
+    let stored = request.old::<v1::Node>().and_then(|old| old.spec.as_ref()?.drain.as_ref());
+    let (Some(spec), identity) = (&mut node.spec, request.context.identity) else { return };
+    if identity.node().is_some() {
+        // Agents of 0.5.0 drop the field.
+        spec.drain = stored.cloned();
+    }
+    if spec.drain.as_ref() == stored {
+        spec.drain.take_if(|_| !spec.unschedulable);
+    } else if let Some(drain) = &mut spec.drain {
+        let now_ms = request.context.inputs.now_ms;
+        if drain.id.is_empty() || stored.is_some_and(|stored| stored.id == drain.id) {
+            drain.id = now_ms.to_string();
+        }
+        let is_account = |bound: &&v1::ObjectReference| bound.kind == Kind::ServiceAccount.as_str();
+        drain.user = Some(v1::NodeDrainUser {
+            name: identity.username.clone(),
+            groups: identity.groups.clone(),
+            generation: identity.generation,
+            service_account: identity.bound_to.iter().find(is_account).cloned(),
+        });
+        drain.start_time = Some(lifetime::timestamp(now_ms));
+        spec.unschedulable = true;
     }
 }
 

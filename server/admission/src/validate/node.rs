@@ -18,6 +18,9 @@ const PROVIDERS_MAX: usize = 64;
 
 pub(crate) fn check(node: &Node, report: &mut Report) {
     node.spec.iter().for_each(|spec| check_taints(&spec.taints, report));
+    for drain in node.spec.iter().flat_map(|spec| &spec.drain) {
+        report.check("spec.drain.id", labels::check_value(&drain.id));
+    }
 }
 
 pub(crate) fn check_taints(taints: &[Taint], report: &mut Report) {

@@ -3,7 +3,7 @@
 
 use boss_proto::{
     hibernation::{self, Availability, Location, MOVE_REQUEST, MovePhase, legacy::FAILURE},
-    inodes::{self, AUTOMATIC, Cause, DRAIN_FIELD_MANAGER},
+    inodes::{self, AUTOMATIC, Cause, DRAIN_FIELD_MANAGER, QUEUEING_DRAIN_FIELD_MANAGER},
     intent::{PodPhase, RunState},
     lifetime,
     v1::{self, Pod, SandboxResponse},
@@ -104,8 +104,10 @@ impl SandboxCall<'_> {
         }
         let digest = Digest::of(&[self.identity.uid.as_bytes(), &self.request_id.nonce]);
         // The leader recognizes the move of a drain by its id.
-        let prefix =
-            if request.field_manager == DRAIN_FIELD_MANAGER { DRAIN_FIELD_MANAGER } else { "" };
+        let prefix = match &*request.field_manager {
+            manager @ (DRAIN_FIELD_MANAGER | QUEUEING_DRAIN_FIELD_MANAGER) => manager,
+            _ => "",
+        };
         let id = format!("{prefix}{:032x}", u128::from_le_bytes(digest.to_bytes()));
         let previous = self.previous_effect(&self.view())?;
         match previous {

@@ -9,10 +9,10 @@ use boss_proto::{
     ids::NodeName,
     inodes::{self, Cause},
     intent::{PodPhase, Reason, RunState, SandboxState},
-    lifetime,
-    v1::{Pod, PodMove, PodStatus, StorageSnapshot},
+    lifetime, queue,
+    v1::{Pod, PodMove, PodStatus, QueueRequest, StorageSnapshot},
 };
-use boss_raft_state::{Record, View};
+use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_controller::{Write, events::EventType};
 use boss_server_objects::{
     derived_pod::{self, Derivation},
@@ -131,7 +131,7 @@ fn start(pod: &Pod) -> Option<MoveStep> {
 }
 
 /// Continues a pending move with the scheduler's answer.
-pub(super) fn with_target(pod: &Pod, target: Result<NodeName, String>) -> MoveStep {
+pub(super) fn with_target(view: &View, pod: &Pod, target: Result<NodeName, String>) -> MoveStep {
     match target {
         Ok(target) => {
             let progress = state::last_move(pod).cloned().unwrap_or_default();
@@ -139,8 +139,23 @@ pub(super) fn with_target(pod: &Pod, target: Result<NodeName, String>) -> MoveSt
             let progress = PodMove { target_node: target.to_string(), ..progress };
             enter(pod.clone(), progress, MovePhase::Copying, Some(note))
         }
-        Err(problem) => fail(pod, Reason::Unschedulable.as_str(), problem),
+        Err(problem) => match state::last_move(pod) {
+            // The scheduler is asked again, for a node that can store the pod.
+            Some(progress) if may_queue(view, pod, progress) => {
+                let progress = PodMove { queue_resume: true, ..progress.clone() };
+                enter(pod.clone(), progress, MovePhase::Pending, None)
+            }
+            _ => fail(pod, Reason::Unschedulable.as_str(), problem),
+        },
     }
+}
+
+/// Whether the pod may arrive hibernated, because no node has room to run it.
+fn may_queue(view: &View, pod: &Pod, progress: &PodMove) -> bool {
+    view.apply_version() >= ApplyVersion::WITH_DRAINS
+        && progress.id.starts_with(inodes::QUEUEING_DRAIN_FIELD_MANAGER)
+        && !progress.queue_resume
+        && matches!(state::run_state(pod), Some(RunState::Running | RunState::Suspended))
 }
 
 /// Copies the files while the pod runs, and then hibernates it.
@@ -207,11 +222,20 @@ fn transfer(view: &View, record: &Record, progress: &PodMove, now_ms: u64) -> Op
             if let Some(problem) = deleted_image(view, record) {
                 return Some(fail(pod, "CannotMove", problem));
             }
-            let progress = PodMove {
+            let mut progress = PodMove {
                 phase: MovePhase::Restoring.to_string(),
                 paused: false,
                 ..progress.clone()
             };
+            let hibernated = RunState::Hibernated.as_str();
+            if progress.queue_resume && progress.run_state != hibernated {
+                let before = std::mem::replace(&mut progress.run_state, hibernated.to_owned());
+                progress.queue_resume = before == RunState::Running.as_str();
+            }
+            // The successor does not inherit a request to resume.
+            progress.queue_resume |= progress.run_state == hibernated
+                && queue::request(pod).is_some()
+                && view.apply_version() >= ApplyVersion::WITH_DRAINS;
             let note = inode_warning(pod).map(|warning| Note::warning(inodes::IN_USE, warning));
             return Some(replace(pod, &copies, progress, note));
         }
@@ -267,6 +291,7 @@ fn finish(pod: &Pod, progress: &PodMove) -> Option<MoveStep> {
             target_node: source_node.clone(),
             run_state: state::run_state(pod)?.to_string(),
             paused: true,
+            queue_resume: false,
             reason: Reason::RestoreFailed.to_string(),
             message: message.clone(),
             ..progress.clone()
@@ -297,7 +322,13 @@ fn finish(pod: &Pod, progress: &PodMove) -> Option<MoveStep> {
             "Moved",
             format!("the pod has moved from node {source_node} to node {target_node}"),
         );
-        return Some(enter(pod.clone(), progress.clone(), MovePhase::Succeeded, Some(note)));
+        let mut pod = pod.clone();
+        if progress.queue_resume && state::is_requested(&pod) {
+            let timeout_seconds = queue::DRAIN_TIMEOUT_SECONDS;
+            let request = QueueRequest { resume: true, timeout_seconds, ..Default::default() };
+            pod.spec.as_mut()?.queue = Some(request);
+        }
+        return Some(enter(pod, progress.clone(), MovePhase::Succeeded, Some(note)));
     }
     let was_stopped = state::run_state(pod) == Some(RunState::Stopped)
         && progress.run_state != RunState::Stopped.as_str();

@@ -70,7 +70,9 @@ fn settle(cluster: &mut TestRegistry) {
         let pod = record.pod().unwrap();
         let now_ms = cluster.clock.unix_millis();
         let step = match plan::next_step(&view, &record, now_ms, now_ms) {
-            Some(MoveStep::ChooseTarget) => Some(plan::with_target(pod, Ok(NodeName::new("b")))),
+            Some(MoveStep::ChooseTarget) => {
+                Some(plan::with_target(&view, pod, Ok(NodeName::new("b"))))
+            }
             step => step,
         };
         match step {

@@ -24,7 +24,7 @@ use crate::{
     drain,
 };
 
-/// A drain is repeated, because it fails if a pod starts or ends meanwhile.
+/// A drain is repeated, because it fails while a pod that has exited is not yet deleted.
 const DRAIN_ATTEMPTS: usize = 3;
 const DRAIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const ONLY_COPY: &str = "it has an only copy";
@@ -62,10 +62,7 @@ impl Autoscaler<'_> {
             deadline: None,
             is_scale_in: true,
         };
-        let exit = drain::run(&args, self.session).await?;
-        if exit != Exit::Ok {
-            return Err(Failure::new(exit, "cannot drain it", "a pod was not evicted in time"));
-        }
+        drain::run(&args, self.session).await?;
         self.check_empty(name, true).await
     }
 

@@ -1,68 +1,59 @@
 //! Waits until the workloads of evicted pods have as many ready pods as before, so that the next
 //! node can be drained.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use boss_base::clock::{Clock, SystemClock};
-use boss_client::{Error, Query};
 use boss_proto::{
+    drains::FailureReason,
     intent::PodPhase,
     key::Key,
     kind::Kind,
     object::Resource,
     selector,
-    v1::{Condition, Pod},
+    v1::{Condition, NodeDrainFailure as Failure, Pod},
 };
-use bossctl_runtime::{Exit, Failure, Session, terminal};
 
-use super::key_of;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+use super::{
+    plan::key_of,
+    procedure::{Drain, POLL_INTERVAL, failed, failure, is_transient},
+};
+use crate::{Client, Error, Query};
 
 /// The workloads that lose a ready pod, with their replica counts before the drain.
+#[derive(Default)]
 pub(super) struct Replacements(BTreeMap<Key, Replicas>);
 
 impl Replacements {
     /// Counts the pods of the workloads that own the pods to be evicted.
-    pub(super) async fn for_evicted(evicted: &[Pod], session: &Session) -> Self {
+    pub(super) async fn add(&mut self, evicted: &[Pod], drain: &Drain<'_>) {
         let keys: BTreeSet<Key> =
             evicted.iter().filter(|pod| is_ready(pod)).filter_map(owner).collect();
-        let mut workloads = BTreeMap::new();
         for key in keys {
-            match Replicas::fetch(&key, session).await {
-                Ok(replicas) => drop(workloads.insert(key, replicas)),
+            match Replicas::fetch(&key, drain.client).await {
+                Ok(replicas) => _ = self.0.entry(key).or_insert(replicas),
                 Err(Error::NotFound(_)) => {}
-                Err(error) => terminal::note(&format!("warning: not waiting for {key}: {error}")),
+                Err(error) => drain.note(format!("warning: not waiting for {key}: {error}")),
             }
         }
-        Self(workloads)
     }
 
     /// Waits for the replacements. An unschedulable one is reported but not awaited, so that the
     /// last node of a cluster can be drained too.
-    pub(super) async fn wait(self, deadline: Duration, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn wait(self, drain: &Drain<'_>) -> Result<(), Failure> {
         for (key, before) in self.0 {
-            let activity = format!("waiting for the new pods of {key}");
-            terminal::with_spinner(&activity, wait_for(&key, &before, deadline, session)).await?;
+            wait_for(&key, &before, drain).await?;
         }
         Ok(())
     }
 }
 
-async fn wait_for(
-    key: &Key,
-    before: &Replicas,
-    deadline: Duration,
-    session: &Session,
-) -> Result<(), Failure> {
-    let action = || format!("the pods are evicted, but {key} has not recovered");
+async fn wait_for(key: &Key, before: &Replicas, drain: &Drain<'_>) -> Result<(), Failure> {
+    let action = format!("the pods are evicted, but {key} has not recovered");
     loop {
-        let replicas = match Replicas::fetch(key, session).await {
+        let replicas = match Replicas::fetch(key, drain.client).await {
             Err(Error::NotFound(_)) => return Ok(()),
-            replicas => replicas.map_err(|error| Failure::from_client(action(), &error))?,
+            Err(error) if is_transient(&error) && drain.pause(POLL_INTERVAL).await => continue,
+            replicas => replicas.map_err(|error| failed(&action, &error))?,
         };
         // A pod that was not ready before the drain may never become ready.
         let is_starting = !replicas.starting.is_subset(&before.starting);
@@ -74,16 +65,15 @@ async fn wait_for(
             return Ok(());
         }
         if let Some(reason) = replicas.unschedulable.filter(|_| !is_starting) {
-            terminal::note(&format!("warning: {reason}"));
+            drain.note(format!("warning: {reason}"));
             return Ok(());
         }
-        if SystemClock.monotonic() >= deadline {
+        if !drain.pause(POLL_INTERVAL).await {
             let reason = format!("{} of its {} pods are ready", replicas.ready, replicas.desired);
             let hint =
                 format!("bossctl -n {} get pods shows which pods are not ready", key.namespace);
-            return Err(Failure::new(Exit::Unavailable, action(), reason).with_hint(hint));
+            return Err(failure(FailureReason::Timeout, &action, &reason, &hint));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -98,11 +88,11 @@ struct Replicas {
 }
 
 impl Replicas {
-    async fn fetch(key: &Key, session: &Session) -> Result<Self, Error> {
-        let workload = session.client.get(key).await?;
+    async fn fetch(key: &Key, client: &Client) -> Result<Self, Error> {
+        let workload = client.get(key).await?;
         let labels = selector::of_workload(workload.selector()).unwrap_or_default().to_string();
         let query = Query::all(Kind::Pod).in_namespace(&*key.namespace).labels(labels);
-        let listed = session.client.list(&query).await?;
+        let listed = client.list(&query).await?;
         let desired = workload.replicas().unwrap_or_default() as usize;
         let mut replicas =
             Self { desired, ready: 0, starting: BTreeSet::new(), unschedulable: None };
