@@ -89,14 +89,14 @@ pub fn change(stored: &Object, form: Form, edit: Edit<'_>) -> Result<Changed, Im
     Ok(Changed { imported, managers })
 }
 
-/// Edits the status, and ignores the edit's changes to the rest of the object.
+/// Edits the status and the annotations, and ignores the edit's changes to the rest of the object.
 pub fn change_status(stored: &Object, form: Form, edit: Edit<'_>) -> Result<Imported, ImportError> {
     let exported = export(stored, form);
     let mut edited = edit.apply_to(exported.clone())?;
     import::set_type(&mut edited, form.api_version(), form.kind().as_str())?;
     let mut submitted = exported.clone();
     submitted["status"] = edited["status"].take();
-    for name in ["name", "namespace", "resourceVersion", "uid"] {
+    for name in ["name", "namespace", "resourceVersion", "uid", "annotations"] {
         submitted["metadata"][name] = edited["metadata"][name].clone();
     }
     let mut imported = merge(stored, form, (exported, submitted))?;

@@ -7,7 +7,9 @@ use boss_policy::Operation as Verb;
 use boss_proto::{
     key::Key,
     kind::Kind,
-    manifest, references,
+    manifest,
+    raft::v1::{Operation, UpdateStatus, operation::Action},
+    references,
     v1::{FieldValidation, KubernetesPatch, Object, PatchRequest, kubernetes_patch::Type},
 };
 use boss_raft_state::{ApplyVersion, Record};
@@ -15,7 +17,7 @@ use boss_server_access::error::Refusal;
 use serde_json::Value;
 
 use super::{
-    AdmissionContext,
+    AdmissionContext, Report,
     merge::{Manager, ServerSideApply, check_manager},
     phases::PendingOperation,
 };
@@ -29,7 +31,39 @@ pub(super) fn required_verb(request: &PatchRequest) -> &'static str {
     if replaces { "update" } else { "patch" }
 }
 
+/// The domains of annotations that the cluster acts on. Their checks do not run for a status update.
+const RESERVED_DOMAINS: [&str; 3] = ["boss.dev", "kubernetes.io", "k8s.io"];
+
 impl AdmissionContext<'_> {
+    /// Lets a status update change annotations, as in Kubernetes.
+    fn keep_status_annotations(
+        &self,
+        stored: &Record,
+        operation: &mut Operation,
+    ) -> Result<(), Refusal> {
+        let Some(Action::UpdateStatus(UpdateStatus { object: Some(object) })) =
+            &mut operation.action
+        else {
+            return Ok(());
+        };
+        let is_allowed = self.view.apply_version() >= ApplyVersion::WITH_DRAINS
+            && self.identity.node().is_none();
+        let Some(metadata) = object.metadata_mut().filter(|_| is_allowed) else { return Ok(()) };
+        let is_reserved = |key: &str| {
+            let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+            RESERVED_DOMAINS.iter().any(|reserved| domain.ends_with(reserved))
+        };
+        let before = &stored.metadata().annotations;
+        metadata.annotations.retain(|key, _| !is_reserved(key));
+        metadata.annotations.extend(before.clone().into_iter().filter(|(key, _)| is_reserved(key)));
+        operation.status_annotations = metadata.annotations != *before;
+        let mut report = Report::default();
+        if operation.status_annotations {
+            super::metadata::recheck(object, &mut report);
+        }
+        report.finish()
+    }
+
     /// Admits a Kubernetes patch that has already been authorized.
     pub(super) fn patch_kubernetes(
         &self,
@@ -98,7 +132,9 @@ impl AdmissionContext<'_> {
             return self.update_ephemeral_containers(&stored, object, request);
         }
         if request.status {
-            return Ok(self.admit_status_update(object, key)?.into());
+            let mut operation = self.admit_status_update(object, key)?;
+            self.keep_status_annotations(&stored, &mut operation)?;
+            return Ok(operation.into());
         }
         boss_proto::defaults::forget_older_fields(&stored.object, &mut object, &Value::Null);
         self.reuse_revision(&stored, &mut object);

@@ -167,7 +167,9 @@ class Semantics(unittest.TestCase):
     def test_a_service_keeps_its_load_balancer_and_owns_its_endpoints(self) -> None:
         create(f"{CORE}/services", "s", spec={"type": "LoadBalancer", "selector": {"a": "b"}, "ports": [{"port": 80}]})
         balancer = {"ingress": [{"ip": "192.0.2.5", "ipMode": "VIP"}]}
-        call("PATCH", f"{CORE}/services/s/status", {"status": {"loadBalancer": balancer}})
+        metadata = {"annotations": {"seen": "yes", "boss.dev/reserved": "no"}}
+        patched = call("PATCH", f"{CORE}/services/s/status", {"metadata": metadata, "status": {"loadBalancer": balancer}})
+        self.assertEqual(patched["metadata"]["annotations"], {"seen": "yes"})
         slices = in_group("discovery.k8s.io", "endpointslices?labelSelector=kubernetes.io/service-name=s")
         wait(slices, lambda found: found["items"])
         self.assertEqual(call("DELETE", f"{CORE}/services/s")["status"]["loadBalancer"], balancer)

@@ -110,6 +110,11 @@ pub(super) fn decide_status(
             "use update",
         ));
     }
+    if context.operation.status_annotations
+        && let Some((metadata, desired)) = object.metadata_mut().zip(desired.metadata())
+    {
+        metadata.annotations.clone_from(&desired.annotations);
+    }
     if context.caller_is_in(NODES_GROUP) {
         preserve_leader_owned_status(stored, &mut object);
     }
