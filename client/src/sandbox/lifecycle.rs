@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use boss_proto::{
     annotations,
     intent::{PodPhase, RunState},
-    lifetime::{self, Suspension},
+    lifetime::{self, Suspension, sandbox_uid},
     limits::GRACE_PERIOD_SECONDS_MAX,
     pod_restart, v1,
 };
@@ -258,12 +258,20 @@ impl Sandbox {
         }
     }
 
-    /// Patches the pod with this uid, at any resource version.
+    /// Patches the pod with this uid, or its successor, at any resource version.
     pub(super) async fn patch(&self, pod: &v1::Pod, patch: &Value) -> Result<v1::Pod, Error> {
-        match self.write(pod, patch, None).await {
-            Ok(written) => into_pod(written),
-            Err(crate::Error::Conflict { .. }) => Err(Error::deleted()),
-            Err(error) => Err(error.into()),
+        let mut successor = None;
+        loop {
+            let known = successor.as_ref().unwrap_or(pod);
+            match self.write(known, patch, None).await {
+                Err(crate::Error::Conflict { .. }) => {}
+                written => return into_pod(written?),
+            }
+            // A move gives the sandbox a new pod at any time.
+            let current = self.pod().await.ok().filter(|current| {
+                sandbox_uid(current) == sandbox_uid(pod) && uid_of(current) != uid_of(known)
+            });
+            successor = Some(current.ok_or_else(Error::deleted)?);
         }
     }
 

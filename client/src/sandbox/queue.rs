@@ -133,7 +133,10 @@ impl Sandbox {
         let started_at = clock.monotonic();
         let mut position = String::new();
         let has_left = |pod: &v1::Pod| {
-            (queue::request(pod).is_none() || PodPhase::of(pod).is_terminal()).then(|| pod.clone())
+            // A pod that has moved gets its request back when the move ends.
+            let is_queued = queue::request(pod).is_some()
+                || hibernation::active_move(pod).is_some_and(|(progress, _)| progress.queue_resume);
+            (!is_queued || PodPhase::of(pod).is_terminal()).then(|| pod.clone())
         };
         let left = tokio::select! {
             left = Box::pin(self.continue_watch(watch, &queued, has_left)) => left,

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use boss_base::bugs::{self, Bug};
 use boss_proto::{
     annotations::MUTATED_BY,
+    hibernation::last_move,
     ids::Revision,
     key::Key,
     kind::Kind,
@@ -38,6 +39,9 @@ const PREFIX_BYTES_MAX: usize = 50;
 /// The number of attempts to update a pull Secret that concurrent forks update too.
 const SECRET_ATTEMPTS_MAX: usize = 16;
 
+/// How often a fork starts again because its source has moved.
+const INTERRUPTIONS_MAX: u8 = 3;
+
 /// The forks, and the warnings from admission policies.
 type ForkResult = Result<(ForkResponse, Vec<String>), Error>;
 
@@ -46,6 +50,8 @@ struct ForkNames {
     prefix: String,
     seed: u128,
     count: u32,
+    /// The number of captures that a move of the source has interrupted.
+    interruptions: u8,
 }
 
 impl ForkNames {
@@ -58,7 +64,7 @@ impl ForkNames {
             &count.to_le_bytes(),
         ]);
         let prefix = prefix.trim_end_matches(['-', '.']).to_owned();
-        Self { prefix, seed: u128::from_le_bytes(digest.to_bytes()), count }
+        Self { prefix, seed: u128::from_le_bytes(digest.to_bytes()), count, interruptions: 0 }
     }
 
     fn pods(&self) -> Vec<String> {
@@ -67,7 +73,8 @@ impl ForkNames {
     }
 
     fn snapshot(&self, container: usize) -> String {
-        format!("{}-{:012x}", self.prefix, (self.seed >> 80) ^ container as u128)
+        let variant = u128::from(self.interruptions) << 32 | container as u128;
+        format!("{}-{:012x}", self.prefix, (self.seed >> 80) ^ variant)
     }
 }
 
@@ -79,11 +86,11 @@ impl SandboxCall<'_> {
         if request.memory {
             self.check_hibernation_support("spec.memory")?;
         }
-        let names = ForkNames::new(self, request.count);
+        let mut names = ForkNames::new(self, request.count);
         let previous = self.previous_effect(&self.view())?;
         let result = match previous {
             Some(effect) => self.previous_forks(&names, effect.revision),
-            None => Box::pin(self.capture_and_commit(request, &names)).await,
+            None => self.fork_despite_moves(request, &mut names).await,
         };
         let is_retryable = |error| to_refusal(error).info.is_some_and(|info| info.retryable);
         if !result.as_ref().is_err_and(is_retryable) {
@@ -94,14 +101,41 @@ impl SandboxCall<'_> {
         })
     }
 
-    async fn capture_and_commit(&self, request: &ForkRequest, names: &ForkNames) -> ForkResult {
-        self.wake_source().await?;
-        let source = self.pod()?;
+    /// A move that pauses or replaces the source fails its snapshots, so they are taken again.
+    async fn fork_despite_moves(&self, request: &ForkRequest, names: &mut ForkNames) -> ForkResult {
+        loop {
+            self.wake_source().await?;
+            let source = self.pod()?;
+            let result = Box::pin(self.capture_and_commit(request, names, &source)).await;
+            if result.as_ref().is_err_and(|error| !has_code(error, Code::Unavailable))
+                && names.interruptions < INTERRUPTIONS_MAX
+                && self.has_moved_since(&source).await
+            {
+                self.release_snapshots(names).await;
+                names.interruptions += 1;
+                continue;
+            }
+            return result;
+        }
+    }
+
+    async fn has_moved_since(&self, source: &Pod) -> bool {
+        self.service.reads.at(Consistency::Linearizable).await.is_ok()
+            && self.previous_effect(&self.view()).is_ok_and(|effect| effect.is_none())
+            && self.pod().is_ok_and(|now| last_move(&now) != last_move(source))
+    }
+
+    async fn capture_and_commit(
+        &self,
+        request: &ForkRequest,
+        names: &ForkNames,
+        source: &Pod,
+    ) -> ForkResult {
         if source.spec.iter().any(boss_proto::queue::is_unadmitted) {
             let problem = "it is queued, and has nothing to fork yet: wait until it runs";
             return Err(Error::Precondition(problem.to_owned()));
         }
-        let mut template = template(&source, request);
+        let mut template = template(source, request);
         check_size(&template, request.count as usize, self.view().apply_version())?;
         let spec = template.spec.get_or_insert_default();
         let has_queue = self.view().apply_version() >= ApplyVersion::WITH_QUEUES;
@@ -111,7 +145,7 @@ impl SandboxCall<'_> {
             let name = names.snapshot(index);
             container.image = snapshots::image(&name);
             captures.push(Box::pin(self.capture(
-                uid_of(&source),
+                uid_of(source),
                 container.name.clone(),
                 name,
                 request.memory,
@@ -119,7 +153,7 @@ impl SandboxCall<'_> {
         }
         let snapshots: Vec<_> = join_all(captures).await.into_iter().collect::<Result<_, _>>()?;
         for secret in &spec.image_pull_secrets {
-            self.share_secret(&secret.name, uid_of(&source), &snapshots).await;
+            self.share_secret(&secret.name, uid_of(source), &snapshots).await;
         }
         // The capture may have taken longer than request ids are kept, so the id gets a newer
         // revision. Apply then only detects the duplicates after that revision.
