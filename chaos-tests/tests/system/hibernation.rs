@@ -116,6 +116,22 @@ async fn containers_hibernate_wake_and_fork_with_their_memory() {
         Box::pin(snapshots_and_forks_continue_the_processes(&cluster)),
     );
     a_connection_that_is_cut_ends_with_an_error(&cluster).await;
+    a_fork_that_is_stopped_does_not_resume_its_snapshot_again(&cluster).await;
+}
+
+async fn a_fork_that_is_stopped_does_not_resume_its_snapshot_again(cluster: &Cluster) {
+    // It writes nothing to its root, which would show that it has run.
+    let mut pod = counter("quiet");
+    pod.spec.get_or_insert_default().containers[0].command = vec!["sleep".into(), "600".into()];
+    let source = start(&cluster.client(1), pod).await;
+    source.start_command(Command::new(["sleep", "601"]), CommandOptions::default()).await.unwrap();
+    let name = Bossctl::of(cluster).succeed(&["fork", "quiet", "--memory"]).await;
+    let fork = Sandbox::named(&cluster.client(1), "default", name.trim());
+    assert!(shell(&fork, "busybox ps").await.unwrap().contains("sleep 601"));
+    fork.stop(Some(0)).await.unwrap();
+    fork.start(StartOptions::default()).await.unwrap();
+    fork.wait_ready(WAIT_TIMEOUT).await.unwrap();
+    assert!(!shell(&fork, "busybox ps").await.unwrap().contains("sleep 601"));
 }
 
 async fn a_connection_that_is_cut_ends_with_an_error(cluster: &Cluster) {

@@ -42,6 +42,7 @@ use boss_sandbox::{
 use futures_util::{FutureExt, future::BoxFuture};
 
 pub use self::hibernation::{container_root, is_imported, move_if_present};
+pub(crate) use self::retained_files::inherits_used_files;
 pub use self::stop_limit::STOP_LIMIT;
 pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, orphans::kill_orphans};

@@ -17,7 +17,10 @@ use boss_sandbox::{
 };
 
 use super::criu::Criu;
-use crate::{Error, Resources, monitored::is_imported};
+use crate::{
+    Error, Resources,
+    monitored::{inherits_used_files, is_imported},
+};
 
 /// The file of a snapshot with the small files of its checkpoint.
 const ARCHIVE: &str = "checkpoint.tar";
@@ -104,6 +107,8 @@ pub(super) async fn plan_restore(
         _ if spec.id.attempt == SandboxId::CREATED || is_imported(dir) => return Ok(None),
         _ if own.is_usable() && own.has_containers() => (own.container(&spec.container), false),
         _ if own.is_usable() => (own, false),
+        // The snapshot's processes would find files that are newer than their memory.
+        Some(_) if inherits_used_files(spec, dir) => return Ok(None),
         Some(snapshot) => {
             let copy = Checkpoint::at(dir.join(checkpoint::TEMPORARY));
             let unpacked = boss_base::tasks::spawn_blocking(move || unpack(&snapshot, copy)).await;

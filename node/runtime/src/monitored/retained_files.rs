@@ -14,6 +14,7 @@ use boss_sandbox::{
     files::{self, Plan},
 };
 
+use super::is_imported;
 use crate::Provider;
 
 const MARKER_FILE: &str = "kept";
@@ -54,6 +55,16 @@ pub(super) fn is_marked(dir: &Path) -> bool {
 /// next sandbox if it exits without being stopped.
 pub(super) fn unmark(dir: &Path) {
     let _ = fs::remove_file(dir.join(MARKER_FILE));
+}
+
+/// Whether the sandbox in `dir` takes over files that a program has run on, here or on another node.
+pub(crate) fn inherits_used_files(spec: &Spec, dir: &Path) -> bool {
+    retained_predecessors(dir, spec).unwrap_or_default().iter().any(|earlier| {
+        let Ok(Some(plan)) = files::read::<Plan>(earlier, files::PLAN) else { return false };
+        let has_failed_restore = plan.restore.is_some_and(|restore| restore.is_copy)
+            && !earlier.join(files::RESUMED).exists();
+        is_imported(earlier) || (plan.spec.id.attempt != SandboxId::CREATED && !has_failed_restore)
+    })
 }
 
 /// Moves the files of the pod's latest retained sandbox to the sandbox in `dir`. Safe against an agent
