@@ -198,8 +198,9 @@ mod long {
     async fn a_drain_moves_the_private_base_of_a_snapshot() {
         let Some((mut test, data)) = start_reader_of_snapshot().await else { return };
         test.succeed("drain node-1 --deadline 1m").await;
+        let indexes = test.succeed("get imageindexes").await;
+        assert!(indexes.contains("node-2") || indexes.contains("node-3"), "{indexes}");
         test.cluster.kill_node(0);
-        test.cluster.kill_node(1);
         test.succeed("delete node node-1").await;
         assert!(test.sh("reader", "cat /3/file").await == data.files[3]);
     }
