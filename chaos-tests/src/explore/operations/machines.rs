@@ -6,7 +6,7 @@ use super::{Done, Operation, delete, kills, limits, moves, volumes};
 use crate::explore::{
     checks, compare,
     fault::{Fault, Guarantee},
-    model::{Contents, Files, Key, Model, SLOTS, State, tenant},
+    model::{Contents, Files, Key, Model, SLOTS, State, TMPFS, tenant},
     step::Step,
     surroundings::image,
     world::{NODES, World, meta, unexplained},
@@ -31,6 +31,9 @@ async fn reboot(world: &mut World, step: Step) -> Done {
             sandbox.contents.was_restored = true;
         } else if matches!(sandbox.state, State::Running | State::Suspended) {
             expect_reported_loss(world, slot, warnings).await?;
+        } else if sandbox.state == State::Stopped && sandbox.has_tmpfs && !sandbox.is_microvm {
+            // No tmpfs outlasts a reboot.
+            sandbox.contents.files.retain(|path, _| !path.starts_with(TMPFS));
         }
     }
     Ok(())
