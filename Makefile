@@ -301,10 +301,13 @@ else ifneq ($(MODE),build)
 	$(error MODE must be simulated, failpoints, build or empty)
 endif
 
-# Run EPISODES of E2B's SDK during an upgrade and kills, and then the chaos tests for HOURS, which may be 0; needs root.
+# Run EPISODES of E2B's SDK during an upgrade and kills, half as many during drains, and then the chaos tests for HOURS, which
+# may be 0; needs root.
 soak: deps $(if $(filter 0,$(HOURS)),build,tools)
 	release=$$(./.ci/release) && PATH=$(TOOLS)/criu:$$PATH unshare --net \
 	    $(TOOLS)/clients/bin/python -B chaos-tests/episodes/soak.py $(RELEASE) $(TOOLS)/python.tar --release $$release --episodes $(EPISODES)
+	PATH=$(TOOLS)/criu:$$PATH unshare --net \
+	    $(TOOLS)/clients/bin/python -B chaos-tests/episodes/housekeeping.py $(RELEASE) $(TOOLS)/python.tar --episodes $$(( $(EPISODES) / 2 ))
 	$(if $(filter 0,$(HOURS)),,$(RELEASE)/boss-chaos run --minutes $$(( 60 * $(HOURS) )))
 
 # Fuzz every parser, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them.

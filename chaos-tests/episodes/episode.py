@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+from typing import Any
 
 from e2b import Sandbox
 
@@ -13,11 +14,11 @@ def check(actual: object, expected: object) -> None:
         raise AssertionError(f"expected {expected!r:.100}, got {actual!r:.100}")
 
 
-def run(seed: int) -> None:
+def run(seed: int, **connection: Any) -> None:
     """Runs an episode. A tenth each also pause, fork, manage files, or feed a background command."""
     chance = random.Random(seed)
     with contextlib.ExitStack() as sandboxes:
-        box = Sandbox.create()
+        box = Sandbox.create(**connection)
         sandboxes.callback(box.kill)
         try:
             box.files.write("/tmp/work/task", str(seed))
@@ -27,7 +28,7 @@ def run(seed: int) -> None:
             match chance.randrange(10):
                 case 0:
                     box.pause()
-                    box = Sandbox.connect(box.sandbox_id)
+                    box = Sandbox.connect(box.sandbox_id, **connection)
                 case 1:
                     [fork] = box.fork()
                     if isinstance(fork, Exception):

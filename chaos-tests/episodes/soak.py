@@ -76,9 +76,9 @@ class Cluster:
     def up(self) -> None:
         self.bossctl("dev", "up", "--detach", "--no-context")
 
-    def create(self) -> None:
+    def create(self, nodes: int = 2) -> None:
         """Starts agents that keep their sandboxes for the upgrade. Their successors stop them at the end."""
-        self.bossctl("dev", "init", "--servers=3", "--nodes=2")
+        self.bossctl("dev", "init", "--servers=3", f"--nodes={nodes}")
         configs = {path: path.read_text() for path in self.directory.glob("nodes/*/node.toml")}
         for path, text in configs.items():
             path.write_text(text.replace("stop_sandboxes_on_exit = true", ""))
@@ -91,7 +91,7 @@ class Cluster:
         rows = [line.split() for line in self.bossctl("dev", "status", check=False).splitlines()[1:]]
         return {row[0]: int(row[1]) for row in rows}
 
-    def restart(self, member: str, number: signal.Signals) -> None:
+    def stop(self, member: str, number: signal.Signals) -> None:
         pid = self.pids()[member]
         log(f"{number.name} to {member}")
         # A pidfd becomes readable when the last thread has exited. Until then, the ports are in use.
@@ -99,6 +99,9 @@ class Cluster:
             os.kill(pid, number)
             if not select.select([process], [], [], 60)[0]:
                 raise RuntimeError(f"{member} does not exit")
+
+    def restart(self, member: str, number: signal.Signals) -> None:
+        self.stop(member, number)
         # The delay of a service manager.
         time.sleep(1)
         self.up()
@@ -108,11 +111,12 @@ class Cluster:
 
     def leftovers(self) -> list[str]:
         """Lists the objects, files, mounts and cgroups of sandboxes."""
-        found = self.bossctl("get", "pods,snapshots", "-o", "name").split()
+        found = self.bossctl("get", "pods,snapshots,storagesnapshots", "-A", "-o", "name").split()
         nodes = self.directory / "nodes"
-        # Sandbox records are kept on purpose, under the UID of their namespace. Unlike rglob, os.walk allows concurrent deletions.
+        # The records of sandboxes and of moves are kept on purpose. Unlike rglob, os.walk allows concurrent deletions.
+        records = ("/history", "/pod-records")
         for directory, names, files in os.walk(nodes):
-            found += [f"{directory}/{name}" for name in names + files if UID.search(name) and not directory.endswith("/history")]
+            found += [f"{directory}/{name}" for name in names + files if UID.search(name) and not directory.endswith(records)]
         for scratch in "staging", "images/new":
             found += [str(path) for path in nodes.glob(f"*/state/{scratch}/*")]
         found += [str(path) for path in self.layers() - self.image_layers]
@@ -129,9 +133,9 @@ class Run:
     def __init__(self) -> None:
         self.results: list[bool] = []
 
-    def episode(self, seed: int) -> None:
+    def episode(self, seed: int, **connection: str) -> None:
         try:
-            episode.run(seed)
+            episode.run(seed, **connection)
             self.results.append(True)
         except Exception:  # noqa: BLE001
             log(f"episode {seed} failed: {traceback.format_exc(limit=3, chain=False)}")
@@ -189,6 +193,12 @@ def check_memory(samples: list[dict[str, float]]) -> bool:
     return is_flat
 
 
+def use_loopback() -> None:
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        del os.environ[name]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binaries", type=Path, help="the directory with bossctl")
@@ -200,9 +210,7 @@ def main() -> int:
     parser.add_argument("--cleanup-timeout", type=float, default=300, metavar="SECONDS")
     options = parser.parse_args()
 
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
-        del os.environ[name]
+    use_loopback()
     cluster = Cluster(options.release or options.binaries)
     log(f"the logs are in {cluster.directory}, which is removed if the run passes")
     cluster.create()
