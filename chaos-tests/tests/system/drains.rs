@@ -6,7 +6,7 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     inspect, manifests, wait,
 };
-use boss_proto::v1::{Pod, PodDisruptionBudget};
+use boss_proto::v1::{Node, Pod, PodDisruptionBudget, SigningKey};
 
 use crate::containers;
 
@@ -96,4 +96,19 @@ async fn a_drain_names_the_claims_that_stay_and_does_not_wait_for_pods_that_cann
         let warning = format!("claim default/data-{pod} stays on {node}; {pod} cannot run");
         assert!(drained.stderr.contains(&warning), "{drained:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_does_not_spend_its_time_waiting_until_a_signing_key_is_active() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 1, ..Spec::default() }).await;
+    let (admin, bossctl) = (cluster.admin(), Bossctl::of(&cluster));
+    let has_key = async || {
+        let (keys, _) = admin.list::<SigningKey>("").await.map_err(|error| error.to_string())?;
+        wait::holds(!keys.is_empty(), "none")
+    };
+    cluster.wait("the first signing key is published", has_key).await;
+    // The key becomes active five seconds later.
+    bossctl.succeed(&["drain", "node-1", "--wait-timeout", "3s"]).await;
+    let node: Node = admin.get("", "node-1").await.expect("the node exists");
+    assert_eq!(node.status.and_then(|status| status.drain).expect("a status").phase, "Succeeded");
 }

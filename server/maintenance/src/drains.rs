@@ -38,7 +38,7 @@ const MESSAGES_BYTES_MAX: usize = 8 << 10;
 /// The most text that one update adds, so that a client that polls sees all messages.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 const FAILURE_BYTES_MAX: usize = 2 << 10;
-/// How long a drain waits for a key that signs its token.
+/// How long a drain waits for a key that signs its token. It never waits for most of its own time.
 const SIGNING_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the token outlasts the timeout, for the drain's last requests.
 const TOKEN_MARGIN: Duration = Duration::from_secs(60);
@@ -159,7 +159,7 @@ impl Drains {
         let elapsed = Duration::from_millis(self.clock.unix_millis().saturating_sub(started_ms));
         let time = drains::timeout(request).saturating_sub(elapsed);
         let client = self.client_of(view, request, time);
-        if client.is_err() && elapsed < SIGNING_KEY_TIMEOUT {
+        if client.is_err() && elapsed < SIGNING_KEY_TIMEOUT.min(time) {
             return None;
         }
         let (node, request, shared) = (node.to_owned(), request.clone(), Arc::clone(&progress));
@@ -172,7 +172,7 @@ impl Drains {
             let action = format!("cannot drain nodes/{node}");
             let mut result = match client {
                 // The request may be much older, for example in a restored backup.
-                _ if time.is_zero() => Err(failure(
+                Ok(_) if time.is_zero() => Err(failure(
                     FailureReason::Timeout,
                     &action,
                     &"its time has run out",
@@ -203,7 +203,7 @@ impl Drains {
         let subject = drain_subject(request.user.clone().unwrap_or_default());
         let (lifetime, now) =
             ((time + TOKEN_MARGIN).min(TOKEN_LIFETIME_MAX), self.clock.unix_seconds());
-        let signed = self.issuer.sign(view, subject, lifetime, now, Audience::Servers);
+        let signed = self.issuer.sign(view, subject, lifetime, now, Audience::ThisServer);
         let token = signed.map_err(|error| error.to_string())?.token;
         self.client.with_token(&token).map_err(|error| error.to_string())
     }

@@ -70,6 +70,9 @@ pub enum Audience {
     /// The cluster's own servers.
     #[default]
     Servers,
+    /// Only the server that signs it. That one knows a key as soon as it is published, so the token
+    /// need not wait until the first key of a cluster is active.
+    ThisServer,
     /// An external service.
     External {
         /// The `aud` claim.
@@ -280,13 +283,15 @@ impl Issuer {
         now: u64,
         audience: Audience,
     ) -> Result<CreateTokenResponse, Error> {
-        let key = self.key(view, now)?;
+        let key = self.key(view, now, &audience)?;
         let Subject { sub, name, groups, boss_claims, login } = subject;
         let login_ends = login.as_ref().map(|login| login.expires_at);
         let jti = login.map_or_else(|| Uid::random().to_string(), |login| login.token_id);
         let exp = now.saturating_add(lifetime.as_secs());
         let (aud, iss) = match audience {
-            Audience::Servers => (self.0.cluster_id.to_string(), ISSUER.to_owned()),
+            Audience::Servers | Audience::ThisServer => {
+                (self.0.cluster_id.to_string(), ISSUER.to_owned())
+            }
             Audience::External { audience, issuer } => (audience, issuer),
         };
         let registered =
@@ -304,8 +309,15 @@ impl Issuer {
         Ok(CreateTokenResponse { token, token_id: jti, expires_at: Some(timestamp_at(exp)) })
     }
 
-    fn key(&self, view: &View, now: u64) -> Result<Arc<jwt::SigningKey>, Error> {
-        let (record, key) = active_key(view, now).ok_or_else(|| {
+    fn key(
+        &self,
+        view: &View,
+        now: u64,
+        audience: &Audience,
+    ) -> Result<Arc<jwt::SigningKey>, Error> {
+        let published =
+            || active_key(view, u64::MAX).filter(|_| matches!(audience, Audience::ThisServer));
+        let (record, key) = active_key(view, now).or_else(published).ok_or_else(|| {
             Error::Unavailable(
                 "there is no active signing key yet: check for a sealing key with bossctl get sealingkeys"
                     .to_owned(),
