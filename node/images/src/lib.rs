@@ -139,8 +139,9 @@ pub struct Options {
     pub watermarks: Watermarks,
     /// The settings for connecting to registries.
     pub registries: Registries,
-    /// The unpacked size from which an image is indexed at its first use.
-    pub index_bytes_min: u64,
+    /// The unpacked size from which an image is indexed at its first use. Without one, only prepared
+    /// images are loaded lazily, because some system calls can tell them from unpacked ones.
+    pub index_bytes_min: Option<u64>,
     /// The port on which other nodes fetch image content; 0 for any, and `None` for no listener.
     pub peer_port: Option<u16>,
 }
@@ -154,8 +155,7 @@ impl Default for Options {
             lazy: true,
             watermarks: Watermarks::default(),
             registries: Registries::default(),
-            // A smaller image is pulled about as fast as its index.
-            index_bytes_min: 64 << 20,
+            index_bytes_min: None,
             peer_port: Some(PEER_PORT),
         }
     }

@@ -221,7 +221,8 @@ impl Images {
             is_private: record.access != Access::Public,
         };
         let bytes = packed.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
-        let is_large = bytes >= self.options().index_bytes_min / COMPRESSION_RATIO;
+        let is_large =
+            self.options().index_bytes_min.is_some_and(|min| bytes >= min / COMPRESSION_RATIO);
         let lease = match self.load_from_index(&subject, &record, is_large).await {
             FirstUse::Loaded(guard) => return Ok(*guard),
             FirstUse::Whole(lease) => lease,

@@ -13,8 +13,7 @@ pub(super) fn read(root: &mut Section, base_dir: &Path, problems: &mut Problems)
     let cache_mib = section.number("cache_mib", problems).filter(|mib| *mib > 0);
     let cache_bytes_max = cache_mib.map(|mib| mib.saturating_mul(1 << 20));
     let index_min_mib = section.number("index_min_mib", problems);
-    let index_bytes_min =
-        index_min_mib.map_or(default.index_bytes_min, |mib| mib.saturating_mul(1 << 20));
+    let index_bytes_min = index_min_mib.map(|mib| mib.saturating_mul(1 << 20));
     let peer_port = section.number("peer_port", problems);
     let peer_port = peer_port.map_or(default.peer_port, |port| u16::try_from(port).ok());
     let peer_port =

@@ -123,7 +123,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "images.index_min_mib",
-        "unpacked size from which an image is indexed at its first use, in MiB; default 64",
+        "unpacked size from which an image is indexed at its first use, in MiB; by default, only prepared images are indexed",
     ),
     (
         "images.peer_port",

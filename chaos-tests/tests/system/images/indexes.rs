@@ -57,6 +57,24 @@ async fn prepared_images_share_their_files_and_start_without_the_layers_in_the_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn by_default_a_large_image_that_nobody_has_prepared_is_unpacked_on_every_node() {
+    if !requirements::is_root() {
+        return;
+    }
+    let test = Fixture::start(2, RegistryAuth::Anonymous, "").await;
+    let dir = test.registry.dir();
+    let script = "head -c 70M /dev/urandom >file; tar -cf layer.tar file";
+    boss_chaos_tests::vms::run_script(dir, script, &[]).await;
+    let source = format!("tarball:{}/layer.tar", dir.display());
+    let image = test.registry.push(&source, "large:1").await.expect("the push succeeds");
+    for node in ["node-1", "node-2"] {
+        test.mount(node, node, &image).await;
+        test.cluster.wait_for_phase(node, "Running").await;
+    }
+    assert_eq!(test.indexes().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_first_use_indexes_an_image_and_the_servers_relay_it_without_a_peer_port() {
     if !requirements::is_root() {
         return;

@@ -1,5 +1,6 @@
-//! Decides how a node gets an image: from its index, or whole. The first node that gets it whole
-//! indexes it in the background, and the others wait for that instead of asking the registry.
+//! Decides how a node gets an image: from its index, or whole. With `images.index_min_mib`, the
+//! first node that gets it whole indexes it in the background, and the others wait for that instead
+//! of asking the registry.
 
 use std::{sync::Arc, time::Duration};
 
@@ -145,7 +146,8 @@ impl Images {
 
     fn index_once(&self, digest: &Digest, subject: impl FnOnce(&Record) -> Subject) {
         let is_worthwhile = |record: &&Record| {
-            record.lazy.is_none() && record.size_bytes >= self.options().index_bytes_min
+            record.lazy.is_none()
+                && self.options().index_bytes_min.is_some_and(|min| record.size_bytes >= min)
         };
         let subject = self.index().get(digest).filter(is_worthwhile).map(subject);
         let (Ok(cluster), Some(subject)) = (self.cluster(), subject) else { return };
