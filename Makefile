@@ -138,6 +138,8 @@ export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
 test release-check test-long: export PATH := $(PATH):$(TOOLS)/runtimes
 # The same generated inputs in every run; `make test PROPTEST_RNG_SEED=$RANDOM` tries others.
 test: export PROPTEST_RNG_SEED ?= 1
+# Incremental state would take another 8 GiB, and saves little beside the time of all tests.
+test: export CARGO_INCREMENTAL ?= 0
 
 test-programs:
 	@./.ci/install build
