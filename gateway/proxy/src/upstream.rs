@@ -58,14 +58,18 @@ impl HttpClient {
         body: Bytes,
         connect: BoxFuture<'_, Result<Box<dyn Socket>, String>>,
     ) -> Result<Bytes, String> {
-        let (body, sender) = self.post(&key, url, &[], body, connect).await?;
+        let (head, body, sender) = self.post(&key, url, &[], body, connect).await?;
+        if !head.status.is_success() {
+            return Err(format!("the response has status {}", head.status));
+        }
         let body = axum::body::to_bytes(body, RESPONSE_BYTES_MAX).await;
         let body = body.map_err(|error| format!("the response cannot be read: {error}"))?;
         drop(self.pool.lease(key, sender));
         Ok(body)
     }
 
-    /// Like [`Self::post_json`], with more headers, for a caller that needs only the status.
+    /// Like [`Self::post_json`], with more headers, for a caller that needs only the head of the
+    /// response, whatever its status.
     pub async fn notify(
         &self,
         key: String,
@@ -73,13 +77,13 @@ impl HttpClient {
         headers: &[(&'static str, String)],
         body: Bytes,
         connect: BoxFuture<'_, Result<Box<dyn Socket>, String>>,
-    ) -> Result<(), String> {
-        let (body, sender) = self.post(&key, url, headers, body, connect).await?;
+    ) -> Result<http::response::Parts, String> {
+        let (head, body, sender) = self.post(&key, url, headers, body, connect).await?;
         let drained = axum::body::to_bytes(body, DRAINED_BYTES_MAX);
         if let Ok(Ok(_)) = tokio::time::timeout(DRAIN_TIMEOUT, drained).await {
             drop(self.pool.lease(key, sender));
         }
-        Ok(())
+        Ok(head)
     }
 
     async fn post(
@@ -89,7 +93,7 @@ impl HttpClient {
         headers: &[(&'static str, String)],
         body: Bytes,
         connect: BoxFuture<'_, Result<Box<dyn Socket>, String>>,
-    ) -> Result<(Body, Sender), String> {
+    ) -> Result<(http::response::Parts, Body, Sender), String> {
         let mut reused = None;
         if let Some(mut sender) = self.pool.take(&key.to_owned()) {
             let request = json_request(url, headers, body.clone())?;
@@ -106,10 +110,8 @@ impl HttpClient {
                 (response.map_err(|error| error.into_error().to_string())?, sender)
             }
         };
-        if !response.status().is_success() {
-            return Err(format!("the response has status {}", response.status()));
-        }
-        Ok((Body::new(response.into_body()), sender))
+        let (head, body) = response.into_parts();
+        Ok((head, Body::new(body), sender))
     }
 }
 

@@ -107,6 +107,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.server.accepted.append(Delivery(self.path, dict(self.headers), body))
         self.send_response_only(status)
         self.send_header("location", self.server.location)
+        if status == 429:
+            self.send_header("retry-after", "2")
         self.send_header("content-length", "0")
         self.end_headers()
 
@@ -163,6 +165,39 @@ class Deliveries(Case):
         ended = events["sandbox.ended"]
         self.assertEqual((ended["exitCode"], ended["reason"], ended["nodeName"]), (3, "Error", "node-1"))
         self.assertEqual({delivery.path for delivery in self.receiver.accepted}, {"/events"})
+
+    def test_a_receiver_that_rejects_hundreds_of_events_still_gets_new_ones(self) -> None:
+        self.use_new_namespace()
+        self.receiver.status = lambda event: 200 if event["data"]["name"] == "known" else 404
+        self.register(types=["Created"])
+        unknown = [pod(f"p{index}") for index in range(520)]
+        for sandbox in unknown:
+            sandbox["spec"]["schedulingGates"] = [{"name": "example.com/never"}]
+        self.apply(*unknown)
+        self.wait_for_backlog(520)
+        self.apply(pod("known"))
+        self.wait_for_lives({"known": ["Created"]})
+        bossctl("delete", "namespace", self.namespace)
+
+    def test_a_receiver_can_delay_and_end_its_requests(self) -> None:
+        self.use_new_namespace()
+        times: list[float] = []
+
+        def status(_: Json) -> int:
+            times.append(time.monotonic())
+            return 429 if len(times) == 1 else 410
+
+        self.receiver.status = status
+        self.register(types=["Created"])
+        self.apply(pod("first"))
+        self.wait_for_message("hook", "410 Gone")
+        self.assertGreaterEqual(times[1] - times[0], 2)
+        self.apply(pod("second"))
+        self.wait_for_backlog(2)
+        self.assertEqual(len(times), 2)
+        self.receiver = Receiver()
+        self.register(types=["Created"])
+        self.wait_for_lives({"first": ["Created"], "second": ["Created"]})
 
     def test_no_address_name_redirect_or_policy_leads_past_the_egress_rules(self) -> None:
         self.use_new_namespace()
@@ -311,7 +346,7 @@ class Faults(Case):
         for _ in range(25):
             burst(10)
         self.wait_for_backlog(750)
-        self.assertLess(next(refused), 200 + 20 * (time.monotonic() - started), "retries are not paced")
+        self.assertLess(next(refused), 450 + 20 * (time.monotonic() - started), "retries are not paced")
         bossctl("cluster", "compact")
         wait(lambda: all(metric(server, "boss_raft_log_purged_index") for server in (1, 2)))
         ask("start", 3)

@@ -2,10 +2,17 @@
 //! each sandbox. The leader runs one worker for each webhook, and stores its progress.
 
 pub(crate) mod egress;
+mod pacing;
 mod sender;
 mod window;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use boss_base::{backoff::Backoff, net::Network, tasks::OnExit};
 use boss_proto::{
@@ -22,11 +29,13 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
-use self::{sender::Sender, window::Window};
+use self::{pacing::Failures, sender::Sender, window::Window};
 use super::{LifecycleLog, Query, Settings, time_ms};
 
 /// The number of undelivered events in memory below which more are read.
 const WINDOW_EVENTS: usize = 512;
+/// The same while all of them are held back by failures.
+const FAILING_WINDOW_EVENTS: usize = 8_192;
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// How often a worker checks whether a gap was filled, or an unreadable log is readable again.
@@ -73,6 +82,8 @@ impl Dispatcher {
             query: Query { namespace_uid, labels, ..Query::default() },
             sender: Sender::new(self.clone(), webhook.metadata.unwrap_or_default(), spec),
             status,
+            failing: AtomicUsize::new(0),
+            is_window_full: AtomicBool::new(false),
         };
         let token = self.log.0.tasks.token().child_token();
         let guard = token.clone().drop_guard();
@@ -88,6 +99,9 @@ struct Worker {
     query: Query,
     sender: Sender,
     status: watch::Sender<LifecycleWebhookStatus>,
+    /// The number of deliveries that are being retried.
+    failing: AtomicUsize,
+    is_window_full: AtomicBool,
 }
 
 impl Worker {
@@ -115,7 +129,10 @@ impl Worker {
                     Vec::from_iter(window.finish(&event))
                 }
                 None => {
-                    let step = self.read(&mut window).await.unwrap_or_else(|error| {
+                    let is_stalled = deliveries.len() == self.failing.load(Relaxed);
+                    let limit = if is_stalled { FAILING_WINDOW_EVENTS } else { WINDOW_EVENTS };
+                    let has_room = window.len() < limit;
+                    let step = self.read(&mut window, has_room).await.unwrap_or_else(|error| {
                         tracing::warn!(%error, "failed to read the events of a webhook");
                         None
                     });
@@ -126,6 +143,7 @@ impl Worker {
             for event in ready {
                 deliveries.push(self.deliver(event));
             }
+            self.is_window_full.store(window.len() >= FAILING_WINDOW_EVENTS, Relaxed);
             self.status.send_modify(|status| {
                 status.delivered_revision = window.delivered();
                 status.backlog = u32::try_from(window.backlog()).unwrap_or(u32::MAX);
@@ -138,8 +156,11 @@ impl Worker {
 
     /// Reads one page into the window, or only counts it if the window is full. Returns the events
     /// that can be sent now, or `None` if there was nothing to read.
-    async fn read(&self, window: &mut Window) -> Result<Option<Vec<LifecycleEvent>>, Error> {
-        let has_room = window.len() < WINDOW_EVENTS;
+    async fn read(
+        &self,
+        window: &mut Window,
+        has_room: bool,
+    ) -> Result<Option<Vec<LifecycleEvent>>, Error> {
         let after = if has_room { window.loaded() } else { window.counted() };
         let store = &self.log.0.store;
         // Read first: a gap that is filled in between must not look settled.
@@ -165,21 +186,50 @@ impl Worker {
         Ok(Some(if has_room { window.load(page.events, through) } else { Vec::new() }))
     }
 
-    /// Sends an event until the receiver accepts it or it expires, and returns it.
+    /// Sends an event until the receiver accepts it, it expires or it is given up, and returns it.
     async fn deliver(&self, event: LifecycleEvent) -> LifecycleEvent {
+        let is_delivered = !self.has_expired(&event)
+            && match self.sender.send(&event).await {
+                Ok(()) => true,
+                Err(problem) => {
+                    self.failing.fetch_add(1, Relaxed);
+                    let is_delivered = Box::pin(self.retry(&event, problem)).await;
+                    self.failing.fetch_sub(1, Relaxed);
+                    is_delivered
+                }
+            };
+        if is_delivered {
+            let now = Some(lifetime::timestamp(self.log.0.clock.unix_millis()));
+            self.status.send_modify(|status| status.last_successful_time = now);
+        } else {
+            self.report_loss();
+        }
+        event
+    }
+
+    /// Returns whether the event was delivered.
+    async fn retry(&self, event: &LifecycleEvent, mut problem: String) -> bool {
         let clock = &*self.log.0.clock;
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
-        while time_ms(&event) >= self.log.oldest_ms() {
-            let Err(problem) = self.sender.send(&event).await else {
-                let now = Some(lifetime::timestamp(clock.unix_millis()));
-                self.status.send_modify(|status| status.last_successful_time = now);
-                return event;
-            };
+        let mut failures = Failures::new(clock.monotonic(), self.sender.accepted());
+        loop {
             self.status.send_modify(|status| status.message = problem);
             tokio::time::sleep(backoff.next_delay(clock)).await;
+            if self.has_expired(event) {
+                return false;
+            }
+            // Read first: an event that is accepted after this attempt shows only a recovery.
+            let accepted = self.sender.accepted();
+            let Err(next) = self.sender.retry(event).await else { return true };
+            if failures.add(clock.monotonic(), accepted, self.is_window_full.load(Relaxed)) {
+                return false;
+            }
+            problem = next;
         }
-        self.report_loss();
-        event
+    }
+
+    fn has_expired(&self, event: &LifecycleEvent) -> bool {
+        time_ms(event) < self.log.oldest_ms()
     }
 
     fn report_loss(&self) {

@@ -2,10 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -29,22 +26,23 @@ use boss_proxy::{
 use boss_server_access::audit::truncate;
 use boss_server_objects::webhook_url::Target;
 use bytes::Bytes;
+use http::{StatusCode, header::RETRY_AFTER, response::Parts};
 use ring::{digest, hmac};
 use serde_json::json;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::{
     Dispatcher,
     egress::{self, Resolved},
+    pacing::{Receiver, parse_retry_after},
 };
 
 /// The number of concurrent requests to one webhook.
 const REQUESTS_MAX: usize = 16;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a failed request keeps its slot, for each consecutive failure and at most. Otherwise the
-/// retries of hundreds of sandboxes would keep the leader and a failing receiver busy.
-const FAILURE_PAUSE_STEP: Duration = Duration::from_millis(50);
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The number of those that may be retries, so that new events do not wait behind failing ones.
+const RETRIES_MAX: usize = 8;
+const GONE: &str = "the receiver responded with 410 Gone: change the webhook to send again";
 /// The time after which the host's next address is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the result of a DNS lookup is used.
@@ -57,7 +55,8 @@ pub(super) struct Sender {
     metadata: ObjectMeta,
     spec: LifecycleWebhookSpec,
     requests: Semaphore,
-    consecutive_failures: AtomicU32,
+    retries: Semaphore,
+    receiver: watch::Sender<Receiver>,
     /// The host's addresses, and the time until which they are used.
     lookup: Mutex<(Vec<Resolved>, Duration)>,
 }
@@ -74,7 +73,8 @@ impl Sender {
             metadata,
             spec,
             requests,
-            consecutive_failures: AtomicU32::new(0),
+            retries: Semaphore::new(RETRIES_MAX),
+            receiver: watch::Sender::default(),
             lookup: Mutex::default(),
         }
     }
@@ -90,20 +90,61 @@ impl Sender {
         name.is_some_and(|name| types.is_empty() || types.iter().any(|wanted| wanted == name))
     }
 
+    /// Returns the number of events that the receiver has accepted.
+    pub(super) fn accepted(&self) -> u64 {
+        self.receiver.borrow().accepted
+    }
+
     /// Makes one attempt. The error never quotes the secret, an address or the response's body.
     pub(super) async fn send(&self, event: &LifecycleEvent) -> Result<(), String> {
+        let clock = &self.dispatcher.log.0.clock;
         let _permit = self.requests.acquire().await;
-        let result = self.attempt(event).await;
-        if result.is_ok() {
-            self.consecutive_failures.store(0, Ordering::Relaxed);
-        } else {
-            let earlier = self.consecutive_failures.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep((FAILURE_PAUSE_STEP * earlier).min(FAILURE_PAUSE_MAX)).await;
+        loop {
+            let Receiver { paused_until, is_gone, .. } = *self.receiver.borrow();
+            match paused_until.checked_sub(clock.monotonic()) {
+                // A change of the webhook starts a new worker.
+                _ if is_gone => std::future::pending().await,
+                Some(pause) if !pause.is_zero() => tokio::time::sleep(pause).await,
+                _ => break,
+            }
+        }
+        let (problem, retry_after) = match self.attempt(event).await {
+            Ok(head) if head.status.is_success() => {
+                self.receiver.send_modify(Receiver::record_success);
+                return Ok(());
+            }
+            Ok(head) if head.status == StatusCode::GONE => {
+                self.receiver.send_modify(|receiver| receiver.is_gone = true);
+                (GONE.to_owned(), None)
+            }
+            Ok(Parts { status, headers, .. }) => {
+                let text = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+                let retry_after =
+                    text.and_then(|text| parse_retry_after(text, clock.unix_millis()));
+                (format!("the response has status {status}"), retry_after)
+            }
+            Err(problem) => (problem, None),
+        };
+        let (now, retry_after) = (clock.monotonic(), retry_after.unwrap_or_default());
+        self.receiver.send_modify(|receiver| receiver.record_failure(now, retry_after));
+        Err(if self.receiver.borrow().is_gone { GONE.to_owned() } else { problem })
+    }
+
+    /// Like [`Self::send`], for an event that has failed before. Another failure is followed by a
+    /// pause, which ends when the receiver accepts any event.
+    pub(super) async fn retry(&self, event: &LifecycleEvent) -> Result<(), String> {
+        let _permit = self.retries.acquire().await;
+        let result = self.send(event).await;
+        if result.is_err() {
+            let (mut receiver, accepted) = (self.receiver.subscribe(), self.accepted());
+            let pause = receiver.borrow().retry_pause(self.dispatcher.log.0.clock.monotonic());
+            let recovered = receiver.wait_for(|receiver| receiver.accepted > accepted);
+            let _ = tokio::time::timeout(pause, recovered).await;
         }
         result
     }
 
-    async fn attempt(&self, event: &LifecycleEvent) -> Result<(), String> {
+    async fn attempt(&self, event: &LifecycleEvent) -> Result<Parts, String> {
         let target = Target::parse(&self.spec.url)?;
         // Outside the timeout: an abandoned lookup would keep its thread.
         let addresses = self.allowed_addresses(&target).await?;
@@ -118,7 +159,7 @@ impl Sender {
         event: &LifecycleEvent,
         target: &Target,
         addresses: &[SocketAddr],
-    ) -> Result<(), String> {
+    ) -> Result<Parts, String> {
         let payload = if self.is_e2b() {
             e2b_events::payload(event)
         } else {
