@@ -4,7 +4,8 @@ pub use boss_messages::limits::*;
 
 use std::time::Duration;
 
-/// The maximum encoded size of an object, excluding its annotations. Secrets and config maps are
+/// The maximum encoded size of an object, excluding its annotations, whose limit the command lines of
+/// a pod share. Secrets and config maps are
 /// limited by [`LARGE_OBJECT_BYTES_MAX`] instead.
 pub const OBJECT_BYTES_MAX: usize = 96 * 1024;
 /// The maximum encoded size of a secret or config map. It allows values and annotations at their

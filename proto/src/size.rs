@@ -6,13 +6,25 @@ use bytes::Bytes;
 use crate::{
     kind::Kind,
     limits::{ANNOTATIONS_BYTES_MAX, LARGE_OBJECT_BYTES_MAX, OBJECT_BYTES_MAX},
-    v1::{ConfigMap, Object, ObjectMeta, Secret},
+    object::Resource,
+    v1::{ConfigMap, Object, ObjectMeta, Pod, Secret},
 };
 
 /// Returns the maximum encoded size of this object.
 #[must_use]
 pub fn bytes_max(object: &Object) -> usize {
-    OBJECT_BYTES_MAX + allowance(object)
+    OBJECT_BYTES_MAX + allowance_with_commands(object)
+}
+
+/// Like [`allowance`], but the command lines of a pod may use what its annotations leave.
+#[must_use]
+pub fn allowance_with_commands(object: &Object) -> usize {
+    let Some(spec) = Pod::from_object(object).and_then(|pod| pod.spec.as_ref()) else {
+        return allowance(object);
+    };
+    let containers = spec.containers.iter().chain(&spec.init_containers);
+    let words = containers.flat_map(|container| container.command.iter().chain(&container.args));
+    (allowance(object) + words.map(String::len).sum::<usize>()).min(ANNOTATIONS_BYTES_MAX)
 }
 
 /// Returns the number of bytes by which this object's encoding may exceed [`OBJECT_BYTES_MAX`].

@@ -88,26 +88,21 @@ async fn only_objects_above_the_size_limit_are_rejected() {
     let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
     let admin = cluster.admin();
     let with_script = |bytes: usize| pod("large", &["/bin/true", &"x".repeat(bytes)]);
-    let status = expect_rejection(
-        admin.create(with_script(limits::OBJECT_BYTES_MAX)).await,
-        "an oversized object",
-    );
+    let max = limits::OBJECT_BYTES_MAX + limits::ANNOTATIONS_BYTES_MAX;
+    let status = expect_rejection(admin.create(with_script(max)).await, "an oversized object");
     assert_eq!(
         (status.code(), error_info(&status).reason.as_str()),
         (Code::InvalidArgument, "TOO_LARGE"),
         "{status:?}"
     );
-    assert!(status.message().contains(&limits::OBJECT_BYTES_MAX.to_string()), "{status:?}");
+    assert!(status.message().contains(&max.to_string()), "{status:?}");
     let huge = expect_rejection(
         admin.create(with_script(limits::MESSAGE_BYTES_MAX + 1)).await,
         "an oversized message",
     );
     assert_ne!(huge.code(), Code::Internal, "{huge:?}");
     // Leave room for the fields that the server adds.
-    admin
-        .create(with_script(limits::OBJECT_BYTES_MAX - 4 * 1024))
-        .await
-        .expect("the create succeeds");
+    admin.create(with_script(max - 4 * 1024)).await.expect("the create succeeds");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 use boss_proto::{limits, size, v1::Object};
 
-use super::version::{ApplyVersion, LARGE_OBJECTS};
+use super::version::{ApplyVersion, LARGE_OBJECTS, LONG_COMMANDS};
 
 /// A decoded pod takes about 9 KiB. With this many, a controller that lags by seconds still finds
 /// its events decoded.
@@ -35,7 +35,11 @@ impl Limits {
     /// The limit for the encoding of this object at an apply version.
     #[must_use]
     pub fn bytes_max_of(&self, version: ApplyVersion, object: &Object) -> usize {
-        let allowance = if version >= LARGE_OBJECTS { size::allowance(object) } else { 0 };
+        let allowance = match version {
+            _ if version >= LONG_COMMANDS => size::allowance_with_commands(object),
+            _ if version >= LARGE_OBJECTS => size::allowance(object),
+            _ => 0,
+        };
         self.object_bytes_max + allowance
     }
 }

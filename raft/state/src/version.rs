@@ -136,6 +136,9 @@ pub(super) const STORED_CLAIM_PROTECTION: ApplyVersion = ApplyVersion(20);
 /// servers would drop the request, its status and those annotations.
 const DRAINS: ApplyVersion = ApplyVersion(21);
 
+/// Since this version the command lines of a pod share the size limit of its annotations.
+pub(super) const LONG_COMMANDS: ApplyVersion = ApplyVersion(22);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -144,7 +147,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = DRAINS;
+    pub const NEWEST: Self = LONG_COMMANDS;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the

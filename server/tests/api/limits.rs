@@ -155,11 +155,11 @@ async fn an_object_at_its_limits_is_stored_and_one_above_is_refused_with_the_lim
     );
     assert!(status.message().contains(&OWNERS_MAX.to_string()), "{status}");
 
-    let status = create(&mut registry, with_argument(OBJECT_BYTES_MAX)).await.unwrap_err();
+    let max = OBJECT_BYTES_MAX + ANNOTATIONS_BYTES_MAX;
+    let status = create(&mut registry, with_argument(max)).await.unwrap_err();
     assert_eq!(error_info(&status).reason, "TOO_LARGE", "{status}");
     assert!(
-        status.message().contains(&OBJECT_BYTES_MAX.to_string())
-            && !error_info(&status).hint.is_empty(),
+        status.message().contains(&max.to_string()) && !error_info(&status).hint.is_empty(),
         "{status}"
     );
 }

@@ -133,7 +133,7 @@ fn an_object_is_accepted_at_the_size_limit_and_rejected_above_it() {
         let large = edited(&record, |pod| pod.spec.as_mut().unwrap().containers[0].args = args);
         Cluster::new().submit(admin(), create(large))
     };
-    let max = Limits::default().object_bytes_max;
+    let max = Limits::default().object_bytes_max + boss_proto::limits::ANNOTATIONS_BYTES_MAX;
     let Outcome::Written { record, .. } = create_with(max - 1_000) else {
         panic!("an object far below the limit must be accepted")
     };
@@ -152,7 +152,7 @@ fn an_object_is_accepted_at_the_size_limit_and_rejected_above_it() {
 #[test]
 fn an_object_at_the_size_limit_can_be_fully_deleted() {
     let with_finalizer = edited(&Record::new(pod("a")).unwrap(), |pod| {
-        pod.spec.as_mut().unwrap().containers[0].args = vec!["x".repeat(2_000)];
+        pod.spec.as_mut().unwrap().containers[0].working_dir = "x".repeat(2_000);
         pod.metadata.as_mut().unwrap().finalizers = vec!["example.com/a".to_owned()];
     });
     let object_bytes_max =

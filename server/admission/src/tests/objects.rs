@@ -165,7 +165,9 @@ fn all_invalid_fields_are_reported_at_once() {
 fn an_object_above_the_limit_is_refused() {
     let mut big = object(&container("name: main"));
     let Some(v1::object::Body::Pod(pod)) = big.body.as_mut() else { panic!("expected a pod") };
-    pod.spec.as_mut().unwrap().containers[0].args.push("x".repeat(OBJECT_BYTES_MAX));
+    pod.spec.as_mut().unwrap().containers[0]
+        .args
+        .push("x".repeat(OBJECT_BYTES_MAX + boss_proto::limits::ANNOTATIONS_BYTES_MAX));
     let write = Write::Create(v1::CreateRequest { object: Some(big), ..Default::default() });
     let result = admit(&registry(CLUSTER), &admin(), write, leader_inputs());
     assert!(matches!(result, Err(Refusal::TooLarge { .. })), "{result:?}");

@@ -85,9 +85,18 @@ fn the_limit_of_an_object_rises_with_version_9_and_one_byte_more_is_rejected() {
         object.metadata_mut().unwrap().annotations.insert("a".to_owned(), "x".repeat(bytes));
         object
     };
+    let with_argument = |bytes| {
+        let mut object = pod("a");
+        if let Some(v1::object::Body::Pod(pod)) = &mut object.body {
+            pod.spec.as_mut().unwrap().containers[0].args = vec!["x".repeat(bytes)];
+        }
+        object
+    };
     /// Creates an object with a value of the given length.
     type ObjectBuilder = fn(usize) -> v1::Object;
-    let cases: [(ApplyVersion, ObjectBuilder, usize); 3] = [
+    let cases: [(ApplyVersion, ObjectBuilder, usize); 5] = [
+        (ApplyVersion::WITH_DRAINS, with_argument, OBJECT_BYTES_MAX),
+        (ApplyVersion::NEWEST, with_argument, OBJECT_BYTES_MAX + ANNOTATIONS_BYTES_MAX),
         (ApplyVersion::WITH_DISRUPTION_BUDGETS, config_map, OBJECT_BYTES_MAX),
         (ApplyVersion::WITH_LARGE_OBJECTS, config_map, LARGE_OBJECT_BYTES_MAX),
         (ApplyVersion::WITH_LARGE_OBJECTS, annotated, OBJECT_BYTES_MAX + ANNOTATIONS_BYTES_MAX),
