@@ -42,6 +42,30 @@ pub enum Place {
     Inside,
 }
 
+/// Who owns the unpacked files. Only root can give them to other users.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owners {
+    /// The user who unpacks them.
+    Caller,
+    /// The users and groups that the archive has.
+    Archive,
+    /// This user ID and group ID.
+    Fixed(u32, u32),
+}
+
+impl Owners {
+    /// Gives a new file, directory or link the owner of its entry.
+    fn apply(self, header: &tar::Header, path: &Path) -> io::Result<()> {
+        let id = |number: io::Result<u64>| u32::try_from(number?).map_err(io::Error::other);
+        let (uid, gid) = match self {
+            Self::Caller => return Ok(()),
+            Self::Archive => (id(header.uid())?, id(header.gid())?),
+            Self::Fixed(uid, gid) => (uid, gid),
+        };
+        std::os::unix::fs::lchown(path, Some(uid), Some(gid))
+    }
+}
+
 /// The reason that a copy failed or is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

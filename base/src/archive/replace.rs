@@ -18,6 +18,8 @@ use rustix::{
 };
 use tar::Entry;
 
+use super::Owners;
+
 /// A temporary path that is removed recursively on drop, unless it was renamed.
 pub(super) struct Temporary(pub(super) PathBuf);
 
@@ -37,11 +39,17 @@ impl Drop for Temporary {
 }
 
 /// Makes `target` the file or symbolic link of this entry.
-pub(super) fn with_entry(entry: &mut Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
+pub(super) fn with_entry(
+    entry: &mut Entry<'_, impl Read>,
+    target: &Path,
+    owners: Owners,
+) -> io::Result<()> {
     let temporary = Temporary::beside(target);
     let is_file = !entry.header().entry_type().is_symlink();
     match entry.unpack(&temporary.0) {
-        Ok(_) => rename(&temporary, target),
+        Ok(_) => {
+            owners.apply(entry.header(), &temporary.0).and_then(|()| rename(&temporary, target))
+        }
         // The temporary file could not be created, so nothing of the entry has been read.
         Err(error) if is_file && can_write_into(target, &error) && !temporary.0.exists() => {
             let size = entry.size();

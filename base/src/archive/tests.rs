@@ -157,12 +157,12 @@ fn in_a_sandbox_existing_links_are_followed_and_those_of_the_archive_are_not() {
     pack(&create_app_dir(from.path()), &mut archive).unwrap();
     let refused = unpack(&archive[..], to.path(), Place::Named);
     assert!(matches!(refused, Err(Error::Outside(_))), "{refused:?}");
-    unpack_in_sandbox(&archive[..], to.path(), Place::Named).unwrap();
+    unpack_in_sandbox(&archive[..], to.path(), Place::Named, Owners::Caller).unwrap();
     assert_eq!(read(outside.path().join("same")), "content");
     assert!(to.path().join("app").is_symlink());
 
     let archive = archive_with_symlink_escape(outside.path().to_str().unwrap());
-    let refused = unpack_in_sandbox(&archive[..], to.path(), Place::Named);
+    let refused = unpack_in_sandbox(&archive[..], to.path(), Place::Named, Owners::Caller);
     assert!(matches!(refused, Err(Error::Outside(_))), "{refused:?}");
     assert_eq!(read(outside.path().join("file")), "content");
 }

@@ -17,7 +17,7 @@ use rustix::fs::{Mode, OFlags, open};
 use tar::{Archive, Entry, EntryType};
 
 use super::{
-    Error, Place, Totals,
+    Error, Owners, Place, Totals,
     destination::{Destination, Links},
     error_at,
     replace::{self, Temporary},
@@ -27,14 +27,19 @@ use super::{
 /// archive's modes and times. They are owned by the caller, so setuid and setgid are dropped. A
 /// target that does not exist yet is created atomically.
 pub fn unpack(archive: impl Read, target: &Path, place: Place) -> Result<Totals, Error> {
-    unpack_with(archive, target, place, Links::Confined)
+    unpack_with(archive, target, place, Links::Confined, Owners::Caller)
 }
 
 /// Like [`unpack`], but follows existing directory symlinks under `target`, wherever they lead. Use
 /// it only in a process that runs with a sandbox's root directory and user. Links from the archive
 /// still cannot lead outside.
-pub fn unpack_in_sandbox(archive: impl Read, target: &Path, place: Place) -> Result<Totals, Error> {
-    unpack_with(archive, target, place, Links::FollowExisting)
+pub fn unpack_in_sandbox(
+    archive: impl Read,
+    target: &Path,
+    place: Place,
+    owners: Owners,
+) -> Result<Totals, Error> {
+    unpack_with(archive, target, place, Links::FollowExisting, owners)
 }
 
 fn unpack_with(
@@ -42,6 +47,7 @@ fn unpack_with(
     target: &Path,
     place: Place,
     links: Links,
+    owners: Owners,
 ) -> Result<Totals, Error> {
     if place == Place::Inside && !target.exists() {
         fs::create_dir(target).map_err(error_at(target))?;
@@ -49,15 +55,16 @@ fn unpack_with(
     let resolved = || fs::canonicalize(target).map_err(error_at(target));
     match fs::metadata(target) {
         Ok(metadata) if metadata.is_dir() => {
-            let Extracted { totals, directories, .. } = extract(archive, &resolved()?, links)?;
+            let Extracted { totals, directories, .. } =
+                extract(archive, &resolved()?, links, owners)?;
             set_directory_metadata(directories.into_iter())?;
             Ok(totals)
         }
         Ok(_) if place == Place::Inside => Err(invalid(target, "is not a directory")),
         // If the target is a symbolic link, replace the file that it points to.
-        Ok(metadata) if metadata.is_file() => overwrite(archive, &resolved()?),
+        Ok(metadata) if metadata.is_file() => overwrite(archive, &resolved()?, owners),
         Ok(_) => Err(invalid(target, "is neither a file nor a directory")),
-        Err(_) => create(archive, target),
+        Err(_) => create(archive, target, owners),
     }
 }
 
@@ -66,14 +73,14 @@ fn invalid(path: &Path, problem: &str) -> Error {
 }
 
 /// Replaces an existing file with the archive's only file.
-fn overwrite(archive: impl Read, target: &Path) -> Result<Totals, Error> {
+fn overwrite(archive: impl Read, target: &Path, owners: Owners) -> Result<Totals, Error> {
     let mut is_first = true;
     for_each_entry(archive, |entry| {
         let is_one_file = std::mem::take(&mut is_first)
             && !is_directory(entry)
             && !entry.header().entry_type().is_hard_link();
         if is_one_file {
-            replace::with_entry(entry, target).map_err(error_at(target))
+            replace::with_entry(entry, target, owners).map_err(error_at(target))
         } else {
             Err(invalid(target, "is a file, which a directory cannot replace"))
         }
@@ -81,7 +88,7 @@ fn overwrite(archive: impl Read, target: &Path) -> Result<Totals, Error> {
 }
 
 /// Extracts the archive next to a target that does not exist yet, then renames it into place.
-fn create(archive: impl Read, target: &Path) -> Result<Totals, Error> {
+fn create(archive: impl Read, target: &Path, owners: Owners) -> Result<Totals, Error> {
     let no_directory =
         || error_at(target)(io::Error::new(ErrorKind::NotFound, "no such directory"));
     let name = target.file_name().ok_or_else(no_directory)?;
@@ -90,7 +97,8 @@ fn create(archive: impl Read, target: &Path) -> Result<Totals, Error> {
         fs::canonicalize(parent.unwrap_or(Path::new("."))).map_err(error_at(target))?.join(name);
     let staging = Temporary::beside(&resolved);
     fs::create_dir(&staging.0).map_err(error_at(target))?;
-    let Extracted { totals, names, directories } = extract(archive, &staging.0, Links::Confined)?;
+    let Extracted { totals, names, directories } =
+        extract(archive, &staging.0, Links::Confined, owners)?;
     let mut names = names.into_iter();
     let source = match (names.next(), names.next()) {
         (None, _) => return Ok(totals),
@@ -126,7 +134,12 @@ struct NewDirectory {
     modified: Option<SystemTime>,
 }
 
-fn extract(archive: impl Read, root: &Path, links: Links) -> Result<Extracted, Error> {
+fn extract(
+    archive: impl Read,
+    root: &Path,
+    links: Links,
+    owners: Owners,
+) -> Result<Extracted, Error> {
     let mut destination = Destination::new(root, links);
     let mut names = BTreeSet::new();
     let mut directories = Vec::new();
@@ -138,7 +151,8 @@ fn extract(archive: impl Read, root: &Path, links: Links) -> Result<Extracted, E
         if is_directory(entry) {
             // An existing directory is left unchanged.
             if !path.is_dir() {
-                directories.push(create_directory(entry, path)?);
+                directories.push(create_directory(entry, path.clone())?);
+                owners.apply(entry.header(), &path).map_err(error_at(&path))?;
             }
             return Ok(());
         }
@@ -148,7 +162,7 @@ fn extract(archive: impl Read, root: &Path, links: Links) -> Result<Extracted, E
             destination.add_link(&path);
         }
         if !kind.is_hard_link() {
-            return replace::with_entry(entry, &path).map_err(error_at(&path));
+            return replace::with_entry(entry, &path, owners).map_err(error_at(&path));
         }
         let source = entry.link_name().map_err(Error::Archive)?.filter(|path| path.is_relative());
         let source = source.map(|source| destination.locate(&source)).transpose()?.flatten();

@@ -98,6 +98,14 @@ impl Files {
         self
     }
 
+    /// Makes [`Self::write_archive`] keep the owners in the archive, unless [`Self::owner`] names one.
+    /// Both need [`Self::user`] there.
+    #[must_use]
+    pub fn keep_owners(mut self) -> Self {
+        self.options.keep_owners = true;
+        self
+    }
+
     /// Makes writes keep the inode of an existing file, so that its hard links and open descriptors
     /// see the new contents. Such writes are not atomic. It also makes [`Self::make_dir`] set the
     /// owner and mode of an existing directory.

@@ -5,10 +5,13 @@ use std::{
     path::Path,
 };
 
-use boss_base::archive::{self, Error, MessageReader, MessageWriter, Place, Totals};
+use boss_base::archive::{self, Error, MessageReader, MessageWriter, Owners, Place, Totals};
 use prost::Message;
 
-use crate::messages::{Body, CopyEnd, Request, RequestBody, Responder, Start, read_frame};
+use crate::{
+    messages::{Body, CopyEnd, Request, RequestBody, Responder, Start, read_frame},
+    users::Owner,
+};
 
 pub(crate) fn pack(start: &Start, out: &mut Responder<'_>) -> io::Result<()> {
     let writer = MessageWriter::new(|data| out.send(Body::Data(data)));
@@ -18,6 +21,7 @@ pub(crate) fn pack(start: &Start, out: &mut Responder<'_>) -> io::Result<()> {
 
 pub(crate) fn unpack(
     start: &Start,
+    owner: Option<Owner>,
     mut input: impl Read,
     out: &mut Responder<'_>,
 ) -> io::Result<()> {
@@ -29,8 +33,13 @@ pub(crate) fn unpack(
         }
     };
     let place = if start.into_directory { Place::Inside } else { Place::Named };
+    let owners = match owner {
+        Some(Owner { uid, gid }) => Owners::Fixed(uid, gid),
+        None if start.keep_owners => Owners::Archive,
+        None => Owners::Caller,
+    };
     send_totals(
-        archive::unpack_in_sandbox(MessageReader::new(next), Path::new(&start.path), place),
+        archive::unpack_in_sandbox(MessageReader::new(next), Path::new(&start.path), place, owners),
         out,
     )
 }

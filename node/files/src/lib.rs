@@ -70,7 +70,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
             operations::rename(&path, &destination, owner).map(|()| destination)?
         }
         Operation::Pack => return archive::pack(start, out),
-        Operation::Unpack => return archive::unpack(start, input, out),
+        Operation::Unpack => return archive::unpack(start, owner, input, out),
         Operation::Unspecified => {
             return Err(io::Error::other(
                 "not supported by this sandbox's version; restart the pod",

@@ -155,12 +155,18 @@ fn copy(
     let copied = match operation {
         // Write in chunks, because stdout is otherwise flushed at each newline.
         Operation::Pack => archive::pack(path, MessageWriter::new(write_chunk)),
-        Operation::UnpackAs => {
-            archive::unpack_in_sandbox(MessageReader::new(read_frame), path, Place::Named)
-        }
-        Operation::UnpackInto | Operation::Remove | Operation::Serve => {
-            archive::unpack_in_sandbox(MessageReader::new(read_frame), path, Place::Inside)
-        }
+        Operation::UnpackAs => archive::unpack_in_sandbox(
+            MessageReader::new(read_frame),
+            path,
+            Place::Named,
+            archive::Owners::Caller,
+        ),
+        Operation::UnpackInto | Operation::Remove | Operation::Serve => archive::unpack_in_sandbox(
+            MessageReader::new(read_frame),
+            path,
+            Place::Inside,
+            archive::Owners::Caller,
+        ),
     };
     Ok(copied?)
 }

@@ -1,6 +1,8 @@
 """Tests networks, mounts and events, Compose and Testcontainers. They also pass against dockerd."""
 
+import io
 import subprocess
+import tarfile
 import tempfile
 import unittest
 import urllib.request
@@ -45,6 +47,24 @@ class Basics(unittest.TestCase):
         self.assertEqual(container.exec_run("busybox httpd").exit_code, 0)
         container.reload()
         return container
+
+    def test_an_archive_for_a_new_container_gets_its_user_or_keeps_its_owners(self) -> None:
+        """Compose delivers a secret with a uid in this way."""
+        archive, entry = io.BytesIO(), tarfile.TarInfo("bin/secrets/password")
+        entry.mode, entry.uid, entry.gid = 0o400, 7, 8
+        with tarfile.open(fileobj=archive, mode="w") as tar:
+            tar.addfile(entry)
+        for user, expected in ("1000:1001", "1000:1001 400"), ("", "7:8 400"):
+            container = client.containers.create(IMAGE, ["busybox", "stat", "-c", "%u:%g %a", f"/{entry.name}"], user=user)
+            self.addCleanup(container.remove)
+            url = f"{client.api.base_url}/containers/{container.id}/archive?path=/&copyUIDGID=true"
+            client.api.put(url, data=archive.getvalue()).raise_for_status()
+            container.start()
+            container.wait()
+            self.assertEqual(container.logs().decode().strip(), expected)
+
+    def test_a_script_may_be_as_long_as_linux_allows_an_argument(self) -> None:
+        self.assertEqual(run(f"text={'x' * 131_000}; echo ${{#text}}"), "131000")
 
     def test_connect_disconnect_and_rename_take_effect_before_they_return(self) -> None:
         network = client.networks.create("My_Net")

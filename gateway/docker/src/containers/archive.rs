@@ -37,6 +37,7 @@ const GZIP_CHUNK_BYTES: usize = 8 * 1024;
 /// The file or directory that a request names.
 struct Target {
     files: Files,
+    is_root: bool,
     path: String,
     info: v1::FileInfo,
 }
@@ -50,7 +51,8 @@ impl Target {
         let mut files = sandbox.files().user("0");
         let mut info = files.stat(&path).await;
         // Docker copies as root. Where policy forbids that, the container's user does it.
-        if matches!(info, Err(SandboxError::PermissionDenied(_))) {
+        let is_root = !matches!(info, Err(SandboxError::PermissionDenied(_)));
+        if !is_root {
             files = sandbox.files();
             info = files.stat(&path).await;
         }
@@ -61,7 +63,7 @@ impl Target {
             )),
             error => error.into(),
         })?;
-        Ok(Self { files, path, info })
+        Ok(Self { files, is_root, path, info })
     }
 
     fn respond(&self, body: Body) -> Response {
@@ -127,9 +129,10 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<StatusCode> {
     let mut target = Target::find(&engine, &container, &params).await?;
-    if params.flag("copyUIDGID") {
-        // Docker gives the files to the container's user.
-        target.files = target.files.user("");
+    if params.flag("copyUIDGID") && target.is_root {
+        // Docker gives the files to the container's user. Without one, they keep their owners.
+        let user = container.config["User"].as_str().unwrap_or_default();
+        target.files = target.files.owner(user).keep_owners();
     }
     if target.info.r#type() != Type::Directory {
         return Err(Error::invalid("extraction point is not a directory"));

@@ -38,7 +38,12 @@ pub(super) async fn unpack(
         None => Err(caller_disconnected()),
     };
     copy(exec, move || {
-        archive::unpack_in_sandbox(MessageReader::new(next), Path::new(&path), place)
+        archive::unpack_in_sandbox(
+            MessageReader::new(next),
+            Path::new(&path),
+            place,
+            archive::Owners::Caller,
+        )
     })
     .await
 }

@@ -154,10 +154,17 @@ fn check(start: &FileStart) -> Result<(), Error> {
             );
         }
     }
-    for (field, user) in [("user", &start.user), ("owner", &start.owner)] {
-        if field == "owner" && !user.is_empty() && is_archive(start) {
-            return reject(field, "is not supported for archives", "set the user instead");
+    let can_set_owners = start.operation() == Operation::Unpack && !start.user.is_empty();
+    for (field, is_set) in [("owner", !start.owner.is_empty()), ("keepOwners", start.keep_owners)] {
+        if is_set && is_archive(start) && !can_set_owners {
+            return reject(
+                field,
+                "applies only when a given user unpacks an archive",
+                "set the user",
+            );
         }
+    }
+    for (field, user) in [("user", &start.user), ("owner", &start.owner)] {
         if !user.is_empty() && !exec_options::is_user(user) {
             return reject(
                 field,
