@@ -27,7 +27,16 @@ impl Client {
     /// Returns the quotas that this node enforces for a namespace. For agents.
     #[doc(hidden)]
     pub async fn node_quota(&self, namespace: &str) -> Result<v1::NodeQuota, Error> {
-        let request = v1::GetNodeQuotaRequest { namespace: namespace.to_owned() };
+        let namespace = namespace.to_owned();
+        self.reserve_node_quota(v1::GetNodeQuotaRequest { namespace, ..Default::default() }).await
+    }
+
+    /// Like [`Self::node_quota`], and also returns the state of a pod's reservation. For agents.
+    #[doc(hidden)]
+    pub async fn reserve_node_quota(
+        &self,
+        request: v1::GetNodeQuotaRequest,
+    ) -> Result<v1::NodeQuota, Error> {
         self.unary(request, |channel, request| async move {
             AccountingClient::new(channel).get_node_quota(request).await
         })

@@ -144,6 +144,25 @@ async fn a_checkpoint_needs_quota_and_room_and_nothing_wakes_under_disk_pressure
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn of_simultaneous_hibernations_on_two_nodes_exactly_those_within_the_quota_succeed() {
+    let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+    let Some(cluster) = crate::hibernation::cluster(spec, |_| ()).await else { return };
+    set_quota(&cluster, "checkpoints.storage: 30Mi").await;
+    let mut pods = Vec::new();
+    for node in ["node-1", "node-2"] {
+        let pod = sleeper(node, shell_image::NAME, node);
+        let pod = crate::hibernation::start(&cluster.client(1), pod).await;
+        shell(&pod, "busybox head -c 20971520 /dev/urandom > /dev/shm/memory").await.unwrap();
+        pods.push(pod);
+    }
+    let (first, second) = tokio::join!(pods[0].hibernate(None), pods[1].hibernate(None));
+    let errors: Vec<_> = [first, second].into_iter().filter_map(Result::err).collect();
+    let [error] = &errors[..] else { panic!("{errors:?}") };
+    assert!(error.to_string().contains("exceeds the quota checkpoints.storage"), "{error}");
+    wait_for_quota(&cluster, "checkpoints.storage", 20..23).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shared_layers_count_once_and_cache_mounts_stay_within_their_quota() {
     let cluster =
         crate::containers::cluster(Spec { servers: 1, nodes: 1, ..Spec::default() }).await;

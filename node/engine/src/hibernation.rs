@@ -73,6 +73,8 @@ pub(crate) struct HibernationState {
     is_memory_lost: bool,
     /// The size of the checkpoint; an estimate while it is being written.
     checkpoint_bytes: u64,
+    /// Set for the one status that reserves that estimate in the quota, before the pod is frozen.
+    is_reserving: bool,
     restored: RestoredContainers,
 }
 
@@ -92,6 +94,8 @@ enum Stage {
 /// A message from a hibernation task.
 #[derive(Debug)]
 pub(crate) enum HibernationEvent {
+    /// The size to reserve in the quota.
+    Estimated(u64),
     Saved(Result<(), SaveFailure>),
     Fetched(Result<(), String>),
     BackoffElapsed,
@@ -221,7 +225,7 @@ impl Engine {
         self.sandbox_tasks.spawn("hibernate", async move {
             let _guard = lock.await;
             let save = async {
-                quota.check(&*runtime, &ids).await?;
+                quota.reserve(&*runtime, &ids, &reply).await?;
                 let saved = match &ids[..] {
                     [id] => runtime.hibernate(id).await,
                     ids => runtime.hibernate_pod(ids).await,
@@ -252,6 +256,15 @@ impl Engine {
 
     pub(super) fn handle_hibernation(&mut self, uid: &Uid, event: HibernationEvent) {
         match event {
+            HibernationEvent::Estimated(bytes) => {
+                let Some(pod) = self.pods.get_mut(uid) else { return };
+                (pod.hibernation.checkpoint_bytes, pod.hibernation.is_reserving) = (bytes, true);
+                self.report(uid);
+                if let Some(pod) = self.pods.get_mut(uid) {
+                    pod.hibernation.is_reserving = false;
+                }
+                return;
+            }
             HibernationEvent::Saved(Ok(())) => self.halt_with_checkpoint(uid),
             HibernationEvent::Saved(Err(failure)) => self.continue_unsaved(uid, failure),
             HibernationEvent::Fetched(result) => self.finish_import(uid, result),

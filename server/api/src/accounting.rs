@@ -141,6 +141,11 @@ impl Accounting for AccountingService {
         let forbidden = || Error::Forbidden("only node agents enforce these quotas".to_owned());
         let node = identity.node().ok_or_else(forbidden)?;
         let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
-        Ok(Response::new(disks::node_quota(&view, node, &request.get_ref().namespace)))
+        let request = request.get_ref();
+        let mut quota = disks::node_quota(&view, node, &request.namespace);
+        if !request.pod_name.is_empty() {
+            quota.set_reservation(disks::checkpoint_reservation(&view, request));
+        }
+        Ok(Response::new(quota))
     }
 }

@@ -11,70 +11,92 @@ use boss_proto::{
     ids::Uid,
     intent::{Reason, SandboxClass},
     object::Resource,
+    v1::{GetNodeQuotaRequest, node_quota::Reservation},
 };
 use boss_sandbox::SandboxId;
 
 use super::{HibernationEvent, checkpoint};
-use crate::{Engine, lifecycle::Phase, messages::Progress, pod::Pod, status::size};
+use crate::{
+    Engine, lifecycle::Phase, messages::Progress, pod::Pod, sandbox_tasks::Reply, status::size,
+};
 
 /// How often a pod that should wake checks whether the pressure has ended.
 const PRESSURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of those checks in which the node may free memory before the wake counts as failed.
 const MEMORY_POLLS_MAX: u32 = 20;
+/// The interval between the checks of a reservation grows by this step, to about a minute in all.
+const RESERVATION_POLL_STEP: Duration = Duration::from_millis(10);
+const RESERVATION_POLLS_MAX: u32 = 110;
 const LACKS_MEMORY: &str =
     "the node has too little free memory for the pod: move it, or remove other pods from the node";
 
 /// What a new checkpoint needs of the quota `checkpoints.storage`.
 pub(super) struct QuotaCheck {
     client: Client,
-    /// `None` if the checkpoint only carries the pod off this node.
-    namespace: Option<String>,
+    /// The pod's namespace and name. `None` if the checkpoint only carries the pod off this node.
+    pod: Option<(String, String)>,
     /// The size of the namespace's other checkpoints on this node, including those being written.
     other_bytes: u64,
 }
 
 impl QuotaCheck {
-    pub(super) async fn check(
+    /// Reserves the checkpoint's size in the pod's status, where other nodes' checks see it.
+    pub(super) async fn reserve(
         self,
         runtime: &dyn Runtime,
         ids: &[SandboxId],
+        reply: &Reply,
     ) -> Result<(), String> {
-        let Some(namespace) = &self.namespace else { return Ok(()) };
-        let limit = match self.client.node_quota(namespace).await {
+        let Some((namespace, pod_name)) = self.pod else { return Ok(()) };
+        let unreadable = |error| format!("cannot read the namespace's quota: {error}");
+        let limit = match self.client.node_quota(&namespace).await {
             Ok(quota) => quota.checkpoint_bytes,
             // The servers of release 0.4.0 have neither the call nor the quota.
             Err(Error::Internal(_)) => None,
-            Err(error) => return Err(format!("cannot read the namespace's quota: {error}")),
+            Err(error) => return Err(unreadable(error)),
         };
         let Some(left) = limit.map(|limit| limit.saturating_sub(self.other_bytes)) else {
             return Ok(());
         };
-        let bytes = checkpoint_size(runtime, ids).await.max(1);
-        if bytes <= left {
-            return Ok(());
+        let checkpoint_bytes = checkpoint_size(runtime, ids).await.max(1);
+        let exceeds = |detail: &str| {
+            Err(format!(
+                "the checkpoint of {} exceeds the quota checkpoints.storage{detail}: \
+                 resume or remove hibernated pods, or raise the quota",
+                size(checkpoint_bytes),
+            ))
+        };
+        if checkpoint_bytes > left {
+            return exceeds(&format!(", of which {} are left", size(left)));
         }
-        Err(format!(
-            "the checkpoint of {} exceeds the quota checkpoints.storage, of which {} are left: \
-             resume or remove hibernated pods, or raise the quota",
-            size(bytes),
-            size(left)
-        ))
+        reply.report(Progress::Hibernation(HibernationEvent::Estimated(checkpoint_bytes))).await;
+        let request = GetNodeQuotaRequest { namespace, pod_name, checkpoint_bytes };
+        for poll in 1..=RESERVATION_POLLS_MAX {
+            tokio::time::sleep(RESERVATION_POLL_STEP * poll).await;
+            let quota = self.client.reserve_node_quota(request.clone()).await;
+            match quota.map_err(unreadable)?.reservation() {
+                Reservation::Unspecified | Reservation::Granted => return Ok(()),
+                Reservation::Pending => {}
+                Reservation::Refused => break,
+            }
+        }
+        exceeds(" beside the pods that hibernate at the same time")
     }
 }
 
 impl Engine {
     pub(super) fn checkpoint_quota(&self, uid: &Uid) -> QuotaCheck {
-        let namespace_of = |uid: &Uid| Some(&self.desired.get(uid)?.metadata()?.namespace);
+        let metadata_of = |uid: &Uid| self.desired.get(uid)?.metadata();
         let is_leaving = self.desired.get(uid).is_some_and(|pod| active_move(pod).is_some());
-        let namespace = namespace_of(uid).filter(|_| !is_leaving);
+        let own = metadata_of(uid).filter(|_| !is_leaving);
         let others = self.pods.values().filter(|pod| {
             pod.hibernation.checkpoint_bytes > 0
                 && pod.uid != *uid
-                && namespace_of(&pod.uid) == namespace
+                && metadata_of(&pod.uid).map(|it| &it.namespace) == own.map(|it| &it.namespace)
         });
         QuotaCheck {
             client: self.deps.client.clone(),
-            namespace: namespace.cloned(),
+            pod: own.map(|own| (own.namespace.clone(), own.name.clone())),
             other_bytes: others.map(|pod| pod.hibernation.checkpoint_bytes).sum(),
         }
     }

@@ -20,7 +20,7 @@ impl Pod {
     /// hibernated, and the servers take a hibernated pod's checkpoint to be on disk.
     pub(crate) fn has_status(&self) -> bool {
         match self.hibernation.stage {
-            Stage::Saving => false,
+            Stage::Saving => self.hibernation.is_reserving,
             Stage::Hibernated => self.phase() != Phase::Halting,
             Stage::Awake | Stage::Fetching => true,
         }
@@ -67,6 +67,9 @@ impl Pod {
             Stage::Fetching => {
                 status.sandbox_state = SandboxState::Preparing.to_string();
                 (status.reason, status.message) = (String::new(), FETCHING.to_owned());
+            }
+            Stage::Saving if state.is_reserving => {
+                status.checkpoint_size = Bytes(state.checkpoint_bytes).to_string();
             }
             Stage::Awake | Stage::Saving => {}
         }

@@ -1,16 +1,21 @@
 //! Sums what the nodes report about their disks, and finds the quotas that a node enforces.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 use boss_proto::{
     disk::DataKind,
+    hibernation,
     ids::NodeName,
+    intent::SandboxState,
     key::Key,
     kind::Kind,
     quantity::Bytes,
-    v1::{DiskUsageItem, NodeQuota, object::Body},
+    v1::{DiskUsageItem, GetNodeQuotaRequest, NodeQuota, node_quota::Reservation, object::Body},
 };
-use boss_raft_state::{View, quota::QuotaResource};
+use boss_raft_state::{Record, View, quota::QuotaResource};
 use boss_server_objects::image_indexes;
 
 use super::namespace_record;
@@ -122,6 +127,38 @@ pub fn node_quota(view: &View, node: &NodeName, namespace: &str) -> NodeQuota {
             Some(_) => left(QuotaResource::CacheMountStorage, &cache_mounts),
             None => Some(0),
         },
+        ..NodeQuota::default()
+    }
+}
+
+/// Decides whether a pod may write the checkpoint whose size it has reported. Each pod reports before
+/// it asks, so the later of two sees the other. If they do not fit together, the order of their names
+/// decides which one withdraws.
+pub fn checkpoint_reservation(view: &View, request: &GetNodeQuotaRequest) -> Reservation {
+    let GetNodeQuotaRequest { namespace, pod_name, checkpoint_bytes } = request;
+    let Some(limit) = view.quota_limit(namespace, QuotaResource::CheckpointStorage) else {
+        return Reservation::Granted;
+    };
+    let reserved = |record: &Arc<Record>| {
+        let bytes = record.inspect_pod(|pod| {
+            let is_saving = !hibernation::has_state(pod, SandboxState::Hibernated);
+            Some(bytes(&pod.status.as_ref().filter(|_| is_saving)?.checkpoint_size))
+        });
+        u128::from(bytes.unwrap_or(0))
+    };
+    let own = view.get(&Key::new(Kind::Pod, &**namespace, &**pod_name));
+    let Some(own) = own.filter(|own| !own.is_terminating()) else { return Reservation::Refused };
+    if reserved(own) < u128::from(*checkpoint_bytes) {
+        return Reservation::Pending;
+    }
+    let used = view.quota_usage(namespace, QuotaResource::CheckpointStorage);
+    let Some(excess @ 1..) = used.checked_sub(limit.into()) else { return Reservation::Granted };
+    let later = view.list(Kind::Pod, Some(namespace)).filter(|other| {
+        other.key.name > *pod_name && other.is_pod_matching(|pod| pod.uses_hibernation)
+    });
+    match later.map(reserved).sum::<u128>() < excess {
+        true => Reservation::Refused,
+        false => Reservation::Pending,
     }
 }
 
