@@ -12,6 +12,7 @@ mod procedure;
 mod replacements;
 mod request;
 mod snapshots;
+mod targets;
 
 use boss_proto::{
     hibernation,

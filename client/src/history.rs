@@ -57,6 +57,27 @@ impl Client {
             .await
     }
 
+    /// Copies the records on a node to other nodes, within `time`. Returns whether it has records
+    /// that no node can take.
+    pub async fn evacuate_records(
+        &self,
+        request: v1::EvacuateRecordsRequest,
+        time: Duration,
+    ) -> Result<bool, Error> {
+        let client =
+            self.with_deadlines(Deadlines { attempt: time, overall: time, ..self.deadlines() });
+        let call = client.unary(request, |channel, request| async move {
+            match HistoryClient::new(channel).evacuate(request).await {
+                // The servers of release 0.5.0 lack the call.
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    Ok(tonic::Response::new(v1::EvacuateRecordsResponse::default()))
+                }
+                response => response,
+            }
+        });
+        Ok(call.await?.remaining)
+    }
+
     /// Returns a client that gives a server the time to try several nodes.
     fn for_records(&self) -> Self {
         self.with_deadlines(Deadlines { attempt: ATTEMPT_TIMEOUT, ..self.deadlines() })

@@ -46,6 +46,28 @@ impl Purpose for StoreRecords {
     type FromNode = ();
 }
 
+/// Reads all records on a node, one segment at a time. Those in its spool have no namespace UID.
+#[derive(Debug)]
+pub struct ExportRecords;
+
+impl Purpose for ExportRecords {
+    const NAME: &'static str = "export-records";
+    type Request = ();
+    type ToNode = ();
+    type FromNode = v1::ReplicateRecordsRequest;
+}
+
+/// Stores those of the exported records that a node lacks. The agent acknowledges each batch.
+#[derive(Debug)]
+pub struct ImportRecords;
+
+impl Purpose for ImportRecords {
+    const NAME: &'static str = "import-records";
+    type Request = ();
+    type ToNode = v1::ReplicateRecordsRequest;
+    type FromNode = ();
+}
+
 /// Removes the commands and the output.
 pub fn redact(record: &mut v1::PodRecord) {
     record.is_redacted = true;

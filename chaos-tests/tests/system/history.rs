@@ -153,6 +153,33 @@ async fn commands_and_output_need_exec_can_be_disabled_and_end_with_their_namesp
     wait_for_disk(&cluster, 0, "private", false).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_is_stored_once_and_outlives_all_nodes_that_had_it_if_they_are_drained() {
+    let mut cluster = start(3).await;
+    cluster.kill_node(2);
+    bossctl(&cluster, "delete node node-3").await;
+    run(&cluster, "--rm --name episode", "echo cause-$((6 * 7))", 0).await;
+    for node in [0, 1] {
+        wait_for_disk(&cluster, node, "cause-42", true).await;
+    }
+    bossctl(&cluster, "drain node-1").await;
+    assert_eq!(files_with(&cluster.node_state_dir(1).join("history"), "cause-42").len(), 1);
+    let plan = Bossctl::of(&cluster).run(&["drain", "node-2", "--dry-run"]).await;
+    assert!(plan.stderr.contains("the records of sandboxes stay on node-2"), "{plan:?}");
+
+    cluster.start_node(2);
+    let is_drained = async || {
+        let output = Bossctl::of(&cluster).run(&["drain", "node-2"]).await;
+        wait::holds(output.code == 0 && !output.stderr.contains("records"), format!("{output:?}"))
+    };
+    cluster.wait("the new node takes the records", is_drained).await;
+    for node in [0, 1] {
+        cluster.kill_node(node);
+    }
+    bossctl(&cluster, "delete node node-1 node-2").await;
+    assert_eq!(bossctl(&cluster, "logs --history episode").await, "cause-42\n");
+}
+
 mod long {
     use super::*;
 

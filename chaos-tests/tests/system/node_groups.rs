@@ -76,3 +76,28 @@ async fn a_group_grows_from_zero_and_shrinks_without_losing_a_sandbox() {
     let saved = cluster.admin().get::<v1::PodSnapshot>("default", "saved").await.unwrap();
     assert_eq!(saved.status.unwrap().nodes, ["node-1"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_of_a_full_cluster_grows_a_group_whose_last_node_stays_for_its_records() {
+    let Some(cluster) = cluster(Spec::default(), |_| ()).await else { return };
+    let bossctl = Bossctl::of(&cluster);
+    apply_group(&cluster, "max: 1, scaleInDelaySeconds: 1").await;
+    let nodes = LocalNodes::new(&cluster, "workers", "");
+    let autoscaler = nodes.start(&[]);
+    let sandbox = start(&cluster.client(1), counter("agent")).await;
+    let reading = read(&sandbox).await.unwrap();
+    bossctl.succeed(&["drain", "node-1"]).await;
+    assert_continues(&sandbox, &reading).await;
+    assert_ne!(node_of(&sandbox).await, "node-1");
+
+    sandbox.remove(Some(0)).await.unwrap();
+    let remove_image = async || {
+        let output = bossctl.run(&["image", "rm", "localhost/shell"]).await;
+        boss_chaos_tests::wait::holds(output.code == 0, output.stderr)
+    };
+    cluster.wait("the node has no other only copy", remove_image).await;
+    wait_until_kept(&cluster, &nodes, "the records of sandboxes").await;
+    drop(autoscaler);
+    let _autoscaler = nodes.start(&["--discard-records"]);
+    wait_for(&cluster, &nodes, "the group is empty", |status| status.nodes.is_empty()).await;
+}

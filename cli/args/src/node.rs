@@ -45,6 +45,9 @@ pub struct AutoscaleNodes {
     /// How long a drain may take before the node returns to service
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = positive_duration)]
     pub drain_timeout: Duration,
+    /// Remove a node even if no other one can take its records of sandboxes
+    #[arg(long)]
+    pub discard_records: bool,
 }
 
 pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {

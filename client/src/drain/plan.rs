@@ -11,7 +11,7 @@ use boss_proto::{
     v1::{Node, NodeDrain, Pod},
 };
 
-use super::{Judgement, Options, is_movable, is_ready, snapshots::has_name_in};
+use super::{Judgement, Options, is_movable, targets::Targets};
 use crate::{Client, Error, Query};
 
 /// A pod that is still not running at this age is taken to be stuck.
@@ -84,21 +84,14 @@ pub(super) fn uid_of(pod: &Pod) -> &str {
 
 impl Client {
     /// Returns what a drain would do with each pod of the node, assuming that another schedulable
-    /// node accepts those that can move.
+    /// node, or a new one of a node group, accepts those that can move.
     pub async fn plan_drain(
         &self,
         node: &str,
         request: &NodeDrain,
     ) -> Result<Vec<(Pod, Step)>, Error> {
         let mut steps = self.drain_steps(node, request).await?;
-        let is_target = |other: &Node| {
-            is_ready(other)
-                && !has_name_in(other, &[node.to_owned()])
-                && other.spec.iter().all(|spec| !spec.unschedulable)
-        };
-        // An operator may lack the permission.
-        let nodes = self.api::<Node>("").list().await;
-        if nodes.is_ok_and(|nodes| !nodes.items.iter().any(is_target)) {
+        if self.targets(node, request).await == Targets::Absent {
             steps.iter_mut().for_each(|(pod, step)| *step = Step::Judge(judge(pod, request)));
         }
         Ok(steps)

@@ -7,7 +7,7 @@ use boss_proto::{
     drains::FailureReason,
     lifetime::sandbox_uid,
     node_groups, shared_network,
-    v1::{NodeDrain, NodeDrainFailure as Failure, NodeDrainMessage, Pod},
+    v1::{EvacuateRecordsRequest, NodeDrain, NodeDrainFailure as Failure, NodeDrainMessage, Pod},
 };
 use futures_util::future::BoxFuture;
 
@@ -96,6 +96,8 @@ impl Client {
 
 impl Drain<'_> {
     async fn run(self) -> Result<(), Failure> {
+        let steps: Vec<_> = self.steps().await?.into_iter().map(|(_, step)| step).collect();
+        Box::pin(self.wait_for_target(&steps)).await;
         let mut progress = Progress::default();
         while let Some(pod) = Box::pin(self.pass(&mut progress)).await? {
             if !self.pause(POLL_INTERVAL).await {
@@ -195,9 +197,10 @@ impl Drain<'_> {
         Err(failure(FailureReason::Blocked, &self.action(), &needs.join(", "), hint))
     }
 
-    /// Waits until snapshots and image indexes are copied to other nodes, and warns about those that
+    /// Waits until records, snapshots and image indexes are copied to other nodes, and warns about those that
     /// cannot be.
     pub(super) async fn wait_for_copies(&self) -> Result<(), Failure> {
+        Box::pin(self.evacuate_records()).await;
         loop {
             let remaining = match Box::pin(self.remaining_copies()).await {
                 Ok(remaining) => remaining,
@@ -218,6 +221,18 @@ impl Drain<'_> {
                 return Err(failure(FailureReason::Timeout, action, moving, hint));
             }
         }
+    }
+
+    async fn evacuate_records(&self) {
+        let (node, time) = (self.node, self.remaining().max(COPIES_INTERVAL));
+        let request =
+            EvacuateRecordsRequest { node_name: node.to_owned(), dry_run: self.is_dry_run };
+        let cause = match self.client.evacuate_records(request, time).await {
+            Ok(false) => return,
+            Ok(true) => "no other node is Ready and schedulable".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        self.note(format!("warning: the records of sandboxes stay on {node}: {cause}"));
     }
 
     /// Describes what is still needed on the node, each with whether it can be copied now.

@@ -3,6 +3,7 @@
 
 mod capture;
 mod segments;
+mod transfer;
 
 use std::{
     collections::BTreeMap,

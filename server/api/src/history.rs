@@ -27,6 +27,7 @@ use boss_server_access::{
     error::{Error, Refusal},
 };
 use boss_server_admission::check_exec;
+use boss_server_objects::nodes::{find_node, is_ready};
 use boss_server_registry::{
     lifecycle::{LifecycleLog, Query},
     reads::{Consistency, Reads},
@@ -355,5 +356,24 @@ impl History for HistoryService {
         let forbidden = || Error::Forbidden("only node agents replicate records".to_owned());
         let node = identity.node().ok_or_else(forbidden)?;
         Ok(Response::new(self.replicate_records(node.as_str(), request.into_inner()).await?))
+    }
+
+    async fn evacuate(
+        &self,
+        request: Request<v1::EvacuateRecordsRequest>,
+    ) -> Result<Response<v1::EvacuateRecordsResponse>, Status> {
+        Subject::set(&request, |evacuate| format!("nodes/{:.253}", evacuate.node_name));
+        let identity = Identity::from_request(&request)?;
+        let v1::EvacuateRecordsRequest { node_name: node, dry_run } = request.get_ref();
+        let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        authorize(&view, &identity, "patch", "nodes", "", node)?;
+        if !find_node(&view, node).is_some_and(is_ready) {
+            return Err(Error::Precondition(format!("node {node:.253} is not Ready")).into());
+        }
+        let is_kept = |record: &mut v1::PodRecord| {
+            !record.namespace_uid.is_empty() || admit(&view, node, record)
+        };
+        let remaining = self.sessions.evacuate_records(&view, node, *dry_run, &is_kept).await?;
+        Ok(Response::new(v1::EvacuateRecordsResponse { remaining }))
     }
 }

@@ -140,6 +140,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.History/List", permission("list")),
     ("/boss.v1.History/Get", permission("list")),
     ("/boss.v1.History/Replicate", Access::Agent),
+    ("/boss.v1.History/Evacuate", permission("patch")),
     // Nodes are listed only for callers who may list them.
     ("/boss.v1.Placement/Explain", permission("get")),
     // The permission is on pods. The position of one pod requires `get` instead.
@@ -271,7 +272,8 @@ pub(crate) enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 27] = [
+const ALWAYS_AUDITED: [&str; 28] = [
+    "/boss.v1.History/Evacuate",
     "/boss.v1.Cluster/Backup",
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
@@ -390,7 +392,7 @@ pub(crate) fn flow_class(method: &str) -> FlowClass {
     if method.starts_with("/boss.v1.Sandboxes/") || method.starts_with("/boss.v1.Builds/") {
         return FlowClass::Watch;
     }
-    if method == "/boss.v1.Pods/ReverseForward" {
+    if matches!(method, "/boss.v1.Pods/ReverseForward" | "/boss.v1.History/Evacuate") {
         return FlowClass::Watch;
     }
     if method.starts_with("/boss.v1.Pools/") {

@@ -1,5 +1,7 @@
 //! Reads and stores the nodes' parts of sandbox records. Performs no authorization.
 
+mod evacuation;
+
 use std::{sync::Arc, time::Duration};
 
 use boss_client::tunnel::quota::StreamHolder;

@@ -1,5 +1,5 @@
 //! Stores records in append-only segment files, with one directory for each namespace. A segment is
-//! a sequence of length-delimited messages. Nothing is synced, and nothing is appended to a segment
+//! a sequence of length-delimited messages. No append is synced, and nothing is appended to a segment
 //! after a restart or a failed write, so only its end can be torn. Blocks.
 
 use std::{
@@ -9,6 +9,7 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use boss_base::files::create_private_directory;
@@ -43,21 +44,30 @@ impl Segments {
     /// Appends length-delimited records with one write.
     pub(super) fn append(&self, directory: &str, bytes: &[u8], now_ms: u64) -> io::Result<()> {
         let dir = self.path(directory)?;
-        let path = |created_ms: u64| dir.join(format!("{created_ms:016}"));
         let mut open = self.lock();
         let created_ms = match open.remove(directory) {
             Some(created_ms) if now_ms.abs_diff(created_ms) < SEGMENT_AGE_MS => created_ms,
-            _ => {
-                create_private_directory(&dir)?;
-                (now_ms..u64::MAX).find(|time| !path(*time).exists()).unwrap_or(now_ms)
-            }
+            _ => unused_time(&dir, now_ms)?,
         };
-        let mut file = File::options().create(true).append(true).open(path(created_ms))?;
+        let mut file =
+            File::options().create(true).append(true).open(segment_path(&dir, created_ms))?;
         file.write_all(bytes)?;
         if file.metadata()?.len() < SEGMENT_BYTES {
             open.insert(directory.to_owned(), created_ms);
         }
         Ok(())
+    }
+
+    /// Adds a closed segment that expires with its newest record. It is synced, because the other
+    /// copy is about to disappear.
+    pub(super) fn insert(&self, directory: &str, bytes: &[u8], newest_ms: u64) -> io::Result<()> {
+        let dir = self.path(directory)?;
+        let open = self.lock();
+        let mut file = File::create_new(segment_path(&dir, unused_time(&dir, newest_ms)?))?;
+        drop(open);
+        file.write_all(bytes)?;
+        file.set_modified(UNIX_EPOCH + Duration::from_millis(newest_ms))?;
+        file.sync_all()
     }
 
     /// Closes the open segment of a directory, and returns all its segments.
@@ -126,6 +136,16 @@ impl Segments {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, u64>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn segment_path(dir: &Path, created_ms: u64) -> PathBuf {
+    dir.join(format!("{created_ms:016}"))
+}
+
+/// Creates the directory, and returns the first time from `from_ms` on that names no segment in it.
+fn unused_time(dir: &Path, from_ms: u64) -> io::Result<u64> {
+    create_private_directory(dir)?;
+    Ok((from_ms..u64::MAX).find(|time| !segment_path(dir, *time).exists()).unwrap_or(from_ms))
 }
 
 /// Returns the intact records of a segment: those of one pod, or all if `pod_uid` is empty.

@@ -1,8 +1,12 @@
-//! The streams that read and store sandbox records. A simulated node has no records.
+//! The streams that read, store and transfer sandbox records. A simulated node has no records.
 
 use std::io;
 
-use boss_proto::{history::ReadRecord, ids::Uid, v1};
+use boss_proto::{
+    history::{ExportRecords, ImportRecords, ReadRecord},
+    ids::Uid,
+    v1,
+};
 use prost::Message;
 
 use super::{
@@ -28,5 +32,23 @@ pub(super) fn store(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     Ok(box_handler(async move {
         let Some(records) = records else { return Err(io::ErrorKind::Unsupported.into()) };
         records.store(request.records).await
+    }))
+}
+
+pub(super) fn export(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let records = call.context.index.records.get().cloned();
+    let output = call.channels.output::<ExportRecords>();
+    Ok(box_handler(async move {
+        let Some(records) = records else { return Ok(()) };
+        records.export(&output).await
+    }))
+}
+
+pub(super) fn import(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let records = call.context.index.records.get().cloned();
+    let (input, output) = call.channels.split::<ImportRecords>();
+    Ok(box_handler(async move {
+        let Some(records) = records else { return Err(io::ErrorKind::Unsupported.into()) };
+        records.import(input, &output).await
     }))
 }

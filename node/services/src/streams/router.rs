@@ -5,7 +5,7 @@ use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     accounting::CollectUsage,
     disk::DiskUsage,
-    history::{ReadRecord, StoreRecords},
+    history::{ExportRecords, ImportRecords, ReadRecord, StoreRecords},
     ids::Uid,
     streams::{
         Archive, Attach, EgressLog, EnforceNetwork, Exec, ExecWithOptions, Images, Inventory, Logs,
@@ -77,7 +77,9 @@ pub(super) fn route(name: &str) -> Option<Route> {
         DiskUsage::NAME => Stream(disk_usage),
         EgressLog::NAME => Stream(network::egress_log),
         EnforceNetwork::NAME => Stream(network::enforce),
+        ExportRecords::NAME => Stream(records::export),
         Images::NAME => Stream(images),
+        ImportRecords::NAME => Stream(records::import),
         Inventory::NAME => Stream(inventory),
         Logs::NAME => Stream(logs),
         Profile::NAME => Stream(profile::start),

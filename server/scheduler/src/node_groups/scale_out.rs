@@ -5,9 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use boss_proto::{
     hibernation,
     ids::NodeName,
+    intent::PodPhase,
     kind::Kind,
     node_groups::{MemberPhase, is_backing_off},
-    v1::{Node, NodeGroupMember, NodeMemory},
+    pod_restart,
+    v1::{Node, NodeGroupMember, NodeMemory, Pod},
 };
 use boss_raft_state::{
     Record, View,
@@ -158,8 +160,29 @@ fn pending_pods(view: &View) -> impl Iterator<Item = Record> {
     let unqueued = unqueued
         .map(|record| Record::clone(record))
         .filter(|record| !record.pod().is_some_and(hibernation::is_requested));
-    unqueued
-        .chain(waiting::lacking_nodes(view).into_iter().filter_map(|record| as_running(&record)))
+    let queued = waiting::lacking_nodes(view).into_iter().filter_map(|record| as_running(&record));
+    unqueued.chain(queued).chain(drained_pods(view))
+}
+
+/// Returns the running pods that drains have yet to move, as if they had no node.
+fn drained_pods(view: &View) -> impl Iterator<Item = Record> {
+    let nodes = view.list(Kind::Node, None).filter(|record| {
+        let drain = record.node().and_then(|node| node.spec.as_ref()?.drain.as_ref());
+        drain.is_some_and(|drain| !drain.scale_in)
+    });
+    let pods = nodes.flat_map(|node| {
+        Vec::from_iter(view.pods_on_node(&NodeName::new(&*node.key.name)).cloned())
+    });
+    pods.filter(|record| {
+        record.is_pod_matching(|pod| pod.phase == PodPhase::Running && !pod.is_terminating)
+    })
+    .filter_map(|record| {
+        record.inspect_pod(|pod| {
+            let is_awake =
+                !hibernation::is_requested(pod) && hibernation::active_move(pod).is_none();
+            (is_awake && pod_restart::workload(pod).is_none()).then(|| unbound(pod))?
+        })
+    })
 }
 
 /// Returns a queued pod as it will be at its turn, or `None` if it can only resume on its own node.
@@ -168,7 +191,11 @@ fn as_running(record: &Record) -> Option<Record> {
     if !hibernation::is_requested(record.pod()?) {
         return record.bound_to().is_none().then_some(record);
     }
-    let mut pod = record.pod()?.clone();
+    unbound(record.pod()?)
+}
+
+fn unbound(pod: &Pod) -> Option<Record> {
+    let mut pod = pod.clone();
     let spec = pod.spec.as_mut()?;
     spec.node_name.clear();
     spec.run_state.clear();

@@ -13,7 +13,10 @@ use boss_proto::{
         MemberPhase::{self, Draining, Ready, Removing},
         record_failure,
     },
-    v1::{CertificateSigningRequest, Node, NodeGroupStatus, RevokeRequest, revoke_request::Target},
+    v1::{
+        CertificateSigningRequest, EvacuateRecordsRequest, Node, NodeGroupStatus, RevokeRequest,
+        revoke_request::Target,
+    },
 };
 use bossctl_args as args;
 use bossctl_runtime::{Exit, Failure, terminal};
@@ -50,6 +53,7 @@ impl Autoscaler<'_> {
     async fn vacate(&self, name: &str) -> Result<(), Failure> {
         // No pod is disturbed for a node that has to stay anyway.
         require_none(self.session.client.files_only_on(name, Drained::No).await)?;
+        self.evacuate_records(name, true).await?;
         let args = args::Drain {
             cordon: cordon_args(name),
             force: false,
@@ -70,8 +74,21 @@ impl Autoscaler<'_> {
         require_none(self.session.client.objects_only_on(name).await)?;
         if checks_disk {
             require_none(self.session.client.files_only_on(name, Drained::Yes).await)?;
+            self.evacuate_records(name, false).await?;
         }
         Ok(())
+    }
+
+    /// A drain only warns about records that stay, and more may have arrived since.
+    async fn evacuate_records(&self, name: &str, dry_run: bool) -> Result<(), Failure> {
+        if self.args.discard_records {
+            return Ok(());
+        }
+        let request = EvacuateRecordsRequest { node_name: name.to_owned(), dry_run };
+        let remaining =
+            self.session.client.evacuate_records(request, self.args.drain_timeout).await;
+        let records = "the records of sandboxes (see --discard-records)";
+        require_none(remaining.map(|remaining| Vec::from_iter(remaining.then_some(records))))
     }
 
     /// Returns the node to service.
