@@ -110,7 +110,7 @@ pub struct Sandbox {
     origin: Option<Arc<v1::Pod>>,
     on_progress: Option<OnProgress>,
     /// The request with which forks and resumes wait in the queue.
-    queue: Option<Box<v1::QueueRequest>>,
+    queue: Option<Arc<queue::Queueing>>,
     /// Selects the connection for `spawn` and `attach`.
     process_usage: Usage,
 }

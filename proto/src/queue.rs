@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use crate::{
+    inodes,
     intent::RunState,
     lifetime::unix_ms,
     quantity::{Bytes, MilliCpu},
@@ -17,6 +18,8 @@ pub const DEADLOCK: &str = "Deadlock";
 pub const TIMEOUT: &str = "QueueTimeout";
 /// The label of pods that a client uses only once all of them run.
 pub const GROUP: &str = "boss.dev/queue-group";
+/// The label with the number of pods in that group. None is admitted before all of them exist.
+pub const GROUP_SIZE: &str = "boss.dev/queue-group-size";
 /// The annotation with a namespace's [`Weight`].
 pub const WEIGHT: &str = "boss.dev/queue-weight";
 /// The annotation with a namespace's [`Guarantee`].
@@ -38,6 +41,20 @@ pub fn request(pod: &Pod) -> Option<&QueueRequest> {
 #[must_use]
 pub fn is_unadmitted(spec: &PodSpec) -> bool {
     spec.queue.as_ref().is_some_and(|request| !request.resume)
+}
+
+/// Whether a client or a drain waits for the request. Other requests are never dropped.
+#[must_use]
+pub fn is_awaited(request: &QueueRequest) -> bool {
+    request.timeout_seconds > 0 || !request.lease_name.is_empty()
+}
+
+/// Returns the request that a pod keeps when its client stops waiting. One that was hibernated to
+/// make room for others still resumes at its turn.
+#[must_use]
+pub fn without_client(pod: &Pod) -> Option<QueueRequest> {
+    let is_evicted = inodes::automatic_cause(pod) == Some(inodes::Cause::Eviction);
+    is_evicted.then(|| QueueRequest { resume: true, ..QueueRequest::default() })
 }
 
 /// Returns when the request is dropped, in Unix milliseconds.

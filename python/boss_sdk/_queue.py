@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -22,6 +23,7 @@ OnQueue = Callable[[QueueStatus], object]
 _LEASE_SECONDS = 30
 _POLL_SECONDS_MAX = 30
 _TIMEOUT_SECONDS_MAX = 2**32 - 1
+_AUTOMATIC = "boss.dev/automatic-hibernation"
 _LOG = logging.getLogger("boss_sdk")
 
 
@@ -91,7 +93,7 @@ class Waiter:
     status: QueueStatus | None = None
 
     def creating(self, count: int) -> contextlib.AbstractAsyncContextManager[None]:
-        """Keeps the pods of a group together in the queue. Interleaved groups could each get too few places."""
+        """Keeps the pods of a group together in the queue. Servers of 0.5.0 could give interleaved groups too few places."""
         return self.session.creating_group if self.session and count > 1 else contextlib.nullcontext()
 
     async def admit(self, pods: Iterable[Pod], start_timeout: asyncio.Timeout) -> None:
@@ -123,20 +125,42 @@ class Waiter:
             session.changed.pop(name, None)
 
     async def resume(self, pod: Pod) -> None:
-        """Waits until the scheduler has resumed a suspended or hibernated pod."""
-        if self.request is None or (await pod.refresh()).spec.run_state not in ("Suspended", "Hibernated"):
+        """Waits until the scheduler has resumed a suspended or hibernated pod.
+
+        A pod has one request. A second call waits for that of the first, and submits its own only when that is withdrawn.
+        """
+        if self.request is None or (state := (await pod.refresh()).spec.run_state) not in ("Suspended", "Hibernated"):
             return
-        request = {"resume": True, "timeoutSeconds": self.request["timeout_seconds"], "leaseName": self.request["lease_name"]}
+        own = None
         try:
-            await pod.patch({"spec": {"queue": request | {"createdAt": None}}})
             async with self._reporting(pod):
-                await pod.wait_until(lambda latest: not _is_queued(latest))
+                while pod.cached.spec.run_state == state and pod.cached.status.phase not in ("Succeeded", "Failed"):
+                    self._check_deadline(pod.cached.metadata.name)
+                    if not _is_awaited(pod.cached):
+                        await self._submit(pod, self.request["lease_name"])
+                        own = pod.cached.spec.queue
+                    request = pod.cached.spec.queue
+                    # The leader drops this call's own request in time.
+                    await _wait_for_change(pod, None if request == own else self._remaining())
+                    if request == own and not _is_awaited(pod.cached):
+                        break
         except asyncio.CancelledError:
             with contextlib.suppress(BossError):
-                await pod.patch({"spec": {"queue": None}})
+                if (await pod.refresh()).spec.queue == own:
+                    # A pod that Boss has hibernated still resumes once the leader has dropped the request.
+                    is_evicted = pod.cached.metadata.annotations.get(_AUTOMATIC, "").startswith("Eviction/")
+                    await pod.patch({"spec": {"queue": {"timeoutSeconds": 1} if is_evicted else None}})
             raise
         if pod.cached.spec.run_state in ("Suspended", "Hibernated"):
             self._check_deadline(pod.cached.metadata.name)
+
+    async def _submit(self, pod: Pod, lease_name: str) -> None:
+        remaining = self._remaining()
+        seconds = 0 if remaining is None else max(math.ceil(remaining), 1)
+        await pod.patch({"spec": {"queue": {"resume": True, "timeoutSeconds": seconds, "leaseName": lease_name, "createdAt": None}}})
+
+    def _remaining(self) -> float | None:
+        return None if math.isinf(self.deadline) else self.deadline - time.monotonic()
 
     def _check_deadline(self, name: str) -> None:
         if time.monotonic() >= self.deadline:
@@ -196,3 +220,15 @@ async def waiter(client: AsyncClient, queue: Duration | bool, on_queue: OnQueue 
 
 def _is_queued(pod: Any) -> bool:
     return bool(pod.spec.HasField("queue") and pod.status.phase not in ("Succeeded", "Failed"))
+
+
+def _is_awaited(pod: Any) -> bool:
+    """Whether the pod's request has a client, or a drain, that waits for it."""
+    return bool(pod.spec.queue.timeout_seconds or pod.spec.queue.lease_name)
+
+
+async def _wait_for_change(pod: Pod, seconds: float | None) -> None:
+    request = pod.cached.spec.queue
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await pod.wait_until(lambda latest: not _is_queued(latest) or latest.spec.queue != request)

@@ -72,6 +72,7 @@ class AsyncSandbox:
             pod.spec.MergeFrom(_schema.message("PodSpec", queue=waiter.request))
             if waiter.request and count > 1:
                 pod.metadata.labels["boss.dev/queue-group"] = _options.unique_name("group")
+                pod.metadata.labels["boss.dev/queue-group-size"] = str(count)
             return await cls._launch(client, pod, count, timeout, options.get("name"), waiter)
 
     @classmethod

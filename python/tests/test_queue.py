@@ -43,7 +43,24 @@ class QueueTest(unittest.IsolatedAsyncioTestCase):
             await AsyncSandbox.create(IMAGE, cpu=1, queue="1s")
         self.assertEqual(raised.exception.reason, "QueueTimeout")
 
-    async def test_a_group_that_can_never_run_together_fails(self) -> None:
+    async def test_a_resume_outlasts_another_call_that_is_cancelled_or_times_out(self) -> None:
+        paused = await self.create()
+        await paused.suspend()
+        _, other = await asyncio.gather(self.create(), self.create())
+        calls = []
+        for _ in range(2):
+            statuses = asyncio.Queue[QueueStatus]()
+            calls.append(asyncio.create_task(paused.resume(queue=True, on_queue=statuses.put_nowait)))
+            await statuses.get()
+        with self.assertRaises(NotStarted):
+            await paused.resume(queue="1s")
+        calls[0].cancel()
+        await asyncio.wait(calls[:1])
+        await other.delete()
+        await calls[1]
+
+    async def test_a_group_that_can_never_run_together_fails_at_once(self) -> None:
+        await asyncio.gather(self.create(), self.create())
         with self.assertRaises(NotStarted) as raised:
             await AsyncSandbox.create_many(3, IMAGE, cpu=1, queue=True)
         self.assertEqual(raised.exception.reason, "Deadlock")

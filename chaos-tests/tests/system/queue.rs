@@ -9,7 +9,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::{Client, Sandbox, sandbox::QueueLease};
-use boss_proto::{hibernation::is_hibernated, queue, v1};
+use boss_proto::{hibernation::is_hibernated, lifetime, queue, v1};
 
 use crate::{containers, hibernation};
 
@@ -107,16 +107,56 @@ async fn a_borrower_hibernates_for_a_guaranteed_namespace_and_continues_afterwar
         .await;
     let mut pod = whole_node(&client, "borrower").await;
     pod.spec.get_or_insert_default().hibernation.get_or_insert_default().on_preemption = true;
+    pod.spec.get_or_insert_default().expiry =
+        Some(v1::Expiry { after_seconds: 600, ..Default::default() });
     let borrower = hibernation::start(&client, pod).await;
     let before = first_reading(&cluster, &borrower).await;
+    let expiry = async || lifetime::expires_at_ms(&borrower.pod().await.unwrap().spec.unwrap());
+    let first_expiry = expiry().await;
 
     let mut pod = queued(whole_node(&client, "owner").await, v1::QueueRequest::default());
     "owner".clone_into(&mut pod.metadata.get_or_insert_default().namespace);
     let owner = hibernation::start(&client, pod).await;
     let pod = borrower.pod().await.unwrap();
     assert!(is_hibernated(&pod) && queue::request(&pod).is_some(), "{pod:?}");
+    let is_later = async || wait::holds(expiry().await > first_expiry, "it is unchanged");
+    cluster.wait("the pause postpones the expiry", is_later).await;
     let command = Box::pin(hibernation::assert_continues(&borrower, &before));
     tokio::join!(command, Box::pin(owner.remove(Some(0)))).1.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_to_resume_lasts_as_long_as_any_client_waits_for_it() {
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let client = cluster.client(1);
+    let stopped = hibernation::start(&client, whole_node(&client, "stopped").await).await;
+    stopped.suspend().await.unwrap();
+    let other = hibernation::start(&client, whole_node(&client, "other").await).await;
+    let handle = |timeout_seconds| {
+        stopped.clone().with_queue(v1::QueueRequest { timeout_seconds, ..Default::default() })
+    };
+    let request = async |is_wanted: &dyn Fn(&v1::QueueRequest) -> bool| {
+        let find = async || {
+            let request = queue::request(&stopped.pod().await.unwrap()).cloned();
+            request.clone().filter(is_wanted).ok_or(format!("{request:?}"))
+        };
+        cluster.wait("the pod has the request", find).await
+    };
+    let (first, brief, patient) = (handle(500), handle(1), handle(400));
+    let submitted = tokio::select! {
+        resumed = first.resume() => panic!("{resumed:?}"),
+        submitted = request(&|_| true) => submitted,
+    };
+    let leave = async {
+        let error = brief.resume().await.unwrap_err();
+        assert_eq!(error.api().unwrap().detail().reason, "QUEUE_TIMEOUT");
+        brief.cancel_resume().await.unwrap();
+        assert_eq!(queue::request(&stopped.pod().await.unwrap()), Some(&submitted));
+        first.cancel_resume().await.unwrap();
+        request(&|request| request.timeout_seconds <= 400).await;
+        other.remove(Some(0)).await.unwrap();
+    };
+    assert!(tokio::join!(patient.resume(), Box::pin(leave)).0.unwrap());
 }
 
 async fn first_reading(

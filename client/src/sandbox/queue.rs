@@ -1,6 +1,9 @@
 //! Waits in the scheduler's queue when a quota or the nodes are full.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use boss_base::tasks::Tasks;
 use boss_proto::{
@@ -58,9 +61,8 @@ impl QueueLease {
     /// Returns a value for `spec.queue` or [`Sandbox::with_queue`]. `None` waits without a limit.
     #[must_use]
     pub fn request(&self, timeout: Option<Duration>) -> v1::QueueRequest {
-        let seconds = timeout.map_or(0, |timeout| timeout.as_millis().div_ceil(1_000).max(1));
         v1::QueueRequest {
-            timeout_seconds: u32::try_from(seconds).unwrap_or(u32::MAX),
+            timeout_seconds: whole_seconds(timeout),
             lease_name: self.held.owner_reference().name,
             ..v1::QueueRequest::default()
         }
@@ -72,11 +74,25 @@ impl QueueLease {
     }
 }
 
+/// How a handle uses the queue.
+#[derive(Debug)]
+pub(super) struct Queueing {
+    pub(super) request: v1::QueueRequest,
+    /// The handle's last request to resume, as the servers have stored it.
+    submitted: Mutex<Option<v1::QueueRequest>>,
+}
+
+impl Queueing {
+    fn submitted(&self) -> MutexGuard<'_, Option<v1::QueueRequest>> {
+        self.submitted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Sandbox {
     /// Makes `fork`, `resume` and `start` use the queue, instead of failing in a full cluster.
     #[must_use]
     pub fn with_queue(self, request: v1::QueueRequest) -> Self {
-        Self { queue: Some(Box::new(request)), ..self }
+        Self { queue: Some(Arc::new(Queueing { request, submitted: Mutex::default() })), ..self }
     }
 
     /// Waits until the pod has left the queue, and [reports](Sandbox::on_progress) its position
@@ -93,32 +109,80 @@ impl Sandbox {
         self.wait_in_queue(&mut None, pod).await
     }
 
-    /// Withdraws a request to resume the pod. To withdraw a new pod, delete it.
+    /// Withdraws a request to resume the pod; a handle that [uses the queue](Self::with_queue) leaves
+    /// that of another client. To withdraw a new pod, delete it.
     pub async fn cancel_resume(&self) -> Result<(), Error> {
         let pod = self.pod().await?;
-        if queue::request(&pod).is_some() {
-            self.patch(&pod, &json!({ "spec": { "queue": null } })).await?;
-        }
-        Ok(())
+        let Some(current) = queue::request(&pod) else { return Ok(()) };
+        let remaining = match &self.queue {
+            None => None,
+            Some(own) if own.submitted().as_ref() == Some(current) => queue::without_client(&pod),
+            Some(_) => return Ok(()),
+        };
+        self.patch(&pod, &resume_patch(remaining.as_ref())).await.map(drop)
     }
 
     /// Returns the pod after the scheduler has resumed it. If that does not apply, returns it as it
     /// is, for the caller to change its run state.
-    pub(super) async fn resume_in_turn(&self, pod: v1::Pod) -> Result<v1::Pod, Error> {
-        let is_paused = hibernation::lasting_run_state(&pod) != Some(RunState::Running)
-            && matches!(PodPhase::of(&pod), PodPhase::Pending | PodPhase::Running);
-        let Some(request) = self.queue.as_ref().filter(|_| is_paused) else { return Ok(pod) };
-        let patch = json!({ "spec": { "queue": {
-            "resume": true,
-            "timeoutSeconds": request.timeout_seconds,
-            "leaseName": request.lease_name,
-            "createdAt": null,
-        } } });
-        match self.patch(&pod, &patch).await {
-            // Older servers do not know the field.
-            Err(Error::Api(crate::Error::Invalid { .. })) => Ok(pod),
-            queued => self.wait_in_queue(&mut None, queued?).await,
-        }
+    ///
+    /// A pod has one request. A second client waits for that of the first, which so keeps its
+    /// position, and submits its own only when that is withdrawn.
+    pub(super) async fn resume_in_turn(&self, mut pod: v1::Pod) -> Result<v1::Pod, Error> {
+        let state = hibernation::lasting_run_state(&pod);
+        let is_waiting = |pod: &v1::Pod| {
+            hibernation::lasting_run_state(pod) == state
+                && matches!(PodPhase::of(pod), PodPhase::Pending | PodPhase::Running)
+        };
+        let is_paused = state != Some(RunState::Running) && is_waiting(&pod);
+        let Some(own) = self.queue.as_ref().filter(|_| is_paused) else { return Ok(pod) };
+        let (clock, mut position) = (self.client.clock(), String::new());
+        let timeout = Duration::from_secs(own.request.timeout_seconds.into());
+        let deadline = (!timeout.is_zero()).then(|| clock.monotonic() + timeout);
+        let remaining = || deadline.map(|deadline| deadline.saturating_sub(clock.monotonic()));
+        // Returns `None` after the timeout.
+        let waiting = async {
+            loop {
+                if !queue::request(&pod).is_some_and(queue::is_awaited) {
+                    let request = v1::QueueRequest {
+                        timeout_seconds: whole_seconds(remaining()),
+                        ..own.request.clone()
+                    };
+                    pod = match self.patch(&pod, &resume_patch(Some(&request))).await {
+                        // Older servers do not know the field.
+                        Err(Error::Api(crate::Error::Invalid { .. })) => return Ok(Some(pod)),
+                        queued => queued?,
+                    };
+                    *own.submitted() = queue::request(&pod).cloned();
+                }
+                let Some(request) = queue::request(&pod).cloned() else { return Ok(Some(pod)) };
+                let is_own = own.submitted().as_ref() == Some(&request);
+                let has_changed = |pod: &v1::Pod| {
+                    let is_same = queue::request(pod) == Some(&request) || is_queued_by_move(pod);
+                    (!is_same || PodPhase::of(pod).is_terminal()).then(|| pod.clone())
+                };
+                // The leader drops this client's own request in time.
+                let limit = remaining().filter(|_| !is_own).unwrap_or(Duration::MAX);
+                let changed = tokio::time::timeout(limit, self.watch_until(&pod, has_changed));
+                let Ok(changed) = Box::pin(changed).await else { return Ok(None) };
+                pod = changed?;
+                if !is_waiting(&pod) {
+                    return Ok(Some(pod));
+                }
+                let is_dropped = !queue::request(&pod).is_some_and(queue::is_awaited);
+                match remaining() {
+                    Some(rest) if is_dropped && rest <= TIMEOUT_MARGIN * u32::from(is_own) => {
+                        return Ok(None);
+                    }
+                    _ if is_dropped && is_own => return Ok::<_, Error>(Some(pod)),
+                    _ => {}
+                }
+            }
+        };
+        let resumed = tokio::select! {
+            resumed = Box::pin(waiting) => resumed?,
+            never = Box::pin(self.poll_position(timeout, &mut position)) => match never {},
+        };
+        resumed.ok_or_else(|| timed_out(timeout, &position))
     }
 
     /// Waits until the pod has left the queue. The caller can continue the `watch`.
@@ -133,9 +197,7 @@ impl Sandbox {
         let started_at = clock.monotonic();
         let mut position = String::new();
         let has_left = |pod: &v1::Pod| {
-            // A pod that has moved gets its request back when the move ends.
-            let is_queued = queue::request(pod).is_some()
-                || hibernation::active_move(pod).is_some_and(|(progress, _)| progress.queue_resume);
+            let is_queued = queue::request(pod).is_some() || is_queued_by_move(pod);
             (!is_queued || PodPhase::of(pod).is_terminal()).then(|| pod.clone())
         };
         let left = tokio::select! {
@@ -146,16 +208,10 @@ impl Sandbox {
             deadline_ms <= clock.unix_millis()
                 || clock.monotonic() + TIMEOUT_MARGIN >= started_at + timeout
         });
-        let timed_out = || {
-            let waited = humantime::format_duration(timeout);
-            let separator = if position.is_empty() { "" } else { "; " };
-            overloaded(
-                "QUEUE_TIMEOUT",
-                format!("it was not admitted within {waited}{separator}{position}"),
-            )
-        };
         let pod = match left {
-            Err(Error::NotFound(_)) if !request.resume && has_timed_out => return Err(timed_out()),
+            Err(Error::NotFound(_)) if !request.resume && has_timed_out => {
+                return Err(timed_out(timeout, &position));
+            }
             Err(Error::NotFound(_)) if !request.resume => {
                 let message = "it was deleted while it was queued, or its Lease has ended";
                 return Err(overloaded("QUEUE_CANCELLED", message.to_owned()));
@@ -166,7 +222,7 @@ impl Sandbox {
             && has_timed_out
             && hibernation::run_state(&pod) != Some(RunState::Running)
         {
-            return Err(timed_out());
+            return Err(timed_out(timeout, &position));
         }
         if !pod.spec.iter().any(queue::is_unadmitted) {
             return Ok(pod);
@@ -217,6 +273,35 @@ pub(super) fn check_admitted(pod: &v1::Pod) -> Result<(), Error> {
     let hint = "wait until it runs, or delete it".to_owned();
     let detail = Detail { hint, ..Detail::new("it is queued, and its lifetime has not started") };
     Err(Error::NotRunning(crate::Error::Precondition(detail)))
+}
+
+/// A pod that has moved gets its request back when the move ends.
+fn is_queued_by_move(pod: &v1::Pod) -> bool {
+    hibernation::active_move(pod).is_some_and(|(progress, _)| progress.queue_resume)
+}
+
+/// Rounds a timeout up, because 0 means none.
+fn whole_seconds(timeout: Option<Duration>) -> u32 {
+    let seconds = timeout.map_or(0, |timeout| timeout.as_millis().div_ceil(1_000).max(1));
+    u32::try_from(seconds).unwrap_or(u32::MAX)
+}
+
+fn resume_patch(request: Option<&v1::QueueRequest>) -> serde_json::Value {
+    let request = request.map(|request| {
+        json!({
+            "resume": true,
+            "timeoutSeconds": request.timeout_seconds,
+            "leaseName": request.lease_name,
+            "createdAt": null,
+        })
+    });
+    json!({ "spec": { "queue": request } })
+}
+
+fn timed_out(timeout: Duration, position: &str) -> Error {
+    let waited = humantime::format_duration(timeout);
+    let separator = if position.is_empty() { "" } else { "; " };
+    overloaded("QUEUE_TIMEOUT", format!("it was not admitted within {waited}{separator}{position}"))
 }
 
 fn overloaded(reason: &str, message: String) -> Error {

@@ -175,7 +175,7 @@ impl Sandbox {
                 expiry: options.expiry.clone(),
                 idle: options.idle.clone(),
                 memory: options.memory,
-                queue: self.queue.as_deref().cloned(),
+                queue: self.queue.as_ref().map(|queue| queue.request.clone()),
                 field_manager: self.field_manager.clone(),
             };
             let send = |channel, request| async move {

@@ -2,7 +2,7 @@
 
 use boss_proto::{
     labels,
-    queue::{self, GUARANTEED, Guarantee, WEIGHT, Weight},
+    queue::{self, GROUP_SIZE, GUARANTEED, Guarantee, WEIGHT, Weight},
     v1::{Namespace, Object, Pod, object::Body},
 };
 use boss_raft_state::ApplyVersion;
@@ -33,6 +33,11 @@ pub(super) fn prepare(stored: Option<&Pod>, pod: &mut Pod, report: &mut Report) 
     request.created_at.take_if(|_| stored.is_none());
     if request.resume && stored.is_none() {
         report.add("spec.queue.resume", "can only be set on an existing pod", "remove the field");
+    }
+    let size = pod.metadata.as_ref().and_then(|metadata| metadata.labels.get(GROUP_SIZE));
+    if stored.is_none() && size.is_some_and(|size| size.parse::<usize>().is_err()) {
+        let field = format!("metadata.labels[{GROUP_SIZE:?}]");
+        report.add(field, "is not a whole number", "use the number of pods in the group");
     }
     if !request.lease_name.is_empty() {
         report.check("spec.queue.leaseName", labels::check_dns_name(&request.lease_name));

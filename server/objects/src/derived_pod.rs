@@ -27,6 +27,7 @@ const DROPPED_BY_FORKS: &[&str] = &[
     RESET_ID,
     boss_proto::recovery::FIRST_SANDBOX_ID,
     boss_proto::queue::GROUP,
+    boss_proto::queue::GROUP_SIZE,
     annotations::PUBLIC_PORTS,
     annotations::REMOVE_WHEN_STOPPED,
     lifetime::RECREATED_FOR,

@@ -1,7 +1,11 @@
 //! Keeps later, smaller pods from starving a queued pod that does not fit yet. They may not use the
-//! quota that it lacks, nor the resources that become free on one node.
+//! quota that it lacks, nor the resources that become free on one node, or for the members of its group.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use boss_proto::{ids::NodeName, key::Key};
 use boss_raft_state::{
@@ -10,7 +14,7 @@ use boss_raft_state::{
     quota::QuotaForecast,
 };
 
-use super::{Cluster, order::Rank, shares::Shares};
+use super::{Cluster, groups::Packing, order::Rank, shares::Shares};
 
 /// How long the first reservation lasts while nothing becomes free on its node, whose pods may never
 /// end. After a pause of the same length, the next one lasts twice as long.
@@ -30,6 +34,8 @@ pub(super) enum Blocker {
 struct BlockedPod {
     record: Arc<Record>,
     blocker: Blocker,
+    /// The members of its group that the nodes already have room for.
+    members: Packing,
     reservation: Option<Reservation>,
 }
 
@@ -37,7 +43,8 @@ struct BlockedPod {
 struct Reservation {
     /// `None` if resources are not what the pod lacks.
     node: Option<NodeName>,
-    shortage: u128,
+    /// The most members that have fitted, and the smallest shortage.
+    progress: (usize, Reverse<u128>),
     progress_ms: u64,
     timeout_ms: u64,
 }
@@ -47,21 +54,21 @@ struct Reservation {
 pub(super) struct BlockedPods(BTreeMap<String, BTreeMap<Rank, BlockedPod>>);
 
 impl BlockedPods {
-    pub(super) fn insert(&mut self, pod: &Arc<Record>, blocker: Blocker) {
+    pub(super) fn insert(&mut self, pod: &Arc<Record>, blocker: Blocker, members: Packing) {
         let pods = self.0.entry(pod.key.namespace.clone()).or_default();
         let rank = Rank::of(pod);
         let reservation = pods.remove(&rank).and_then(|before| before.reservation);
-        pods.insert(rank, BlockedPod { record: pod.clone(), blocker, reservation });
+        pods.insert(rank, BlockedPod { record: pod.clone(), blocker, members, reservation });
     }
 
-    /// Removes the pod, and returns the node that was reserved for it.
-    pub(super) fn remove(&mut self, pod: &Record) -> Option<NodeName> {
-        let pods = self.0.get_mut(&pod.key.namespace)?;
+    /// Removes the pod, and returns the nodes that were reserved for it.
+    pub(super) fn remove(&mut self, pod: &Record) -> BTreeSet<NodeName> {
+        let Some(pods) = self.0.get_mut(&pod.key.namespace) else { return BTreeSet::new() };
         let removed = pods.remove(&Rank::of(pod));
         if pods.is_empty() {
             self.0.remove(&pod.key.namespace);
         }
-        removed?.reservation?.node
+        removed.iter().flat_map(BlockedPod::reserved_nodes).cloned().collect()
     }
 
     pub(super) fn has_namespace(&self, namespace: &str) -> bool {
@@ -79,9 +86,9 @@ impl BlockedPods {
         self.0.values().flat_map(BTreeMap::values).map(|pod| &*pod.record)
     }
 
-    pub(super) fn reserved_nodes(&self) -> Vec<NodeName> {
+    pub(super) fn reserved_nodes(&self) -> BTreeSet<NodeName> {
         let pods = self.0.values().flat_map(BTreeMap::values);
-        pods.filter_map(|pod| pod.reservation.as_ref()?.node.clone()).collect()
+        pods.flat_map(BlockedPod::reserved_nodes).cloned().collect()
     }
 
     /// Whether an earlier pod waits for a resource of a quota that this pod needs too.
@@ -109,8 +116,8 @@ impl BlockedPods {
                 .iter_mut()
                 .take_while(|(rank, _)| is_earlier(namespace, rank, pod, &cluster.shares))
                 .filter(|(_, other)| other.blocker == Blocker::Nodes)
-                .find_map(|(_, other)| Some((other.renew(cluster, now_ms)?, other.record.clone())));
-            if let Some(((node, true), record)) = first {
+                .find_map(|(_, other)| other.renew(cluster, now_ms));
+            for (record, node) in first.unwrap_or_default() {
                 keys.push(record.key.clone());
                 cluster.reserve(record, node, String::new());
             }
@@ -127,8 +134,14 @@ fn is_earlier(namespace: &str, rank: &Rank, pod: &Record, shares: &Shares) -> bo
 }
 
 impl BlockedPod {
-    /// Returns the pod's node, and whether its reservation is in effect.
-    fn renew(&mut self, cluster: &Cluster, now_ms: u64) -> Option<(NodeName, bool)> {
+    fn reserved_nodes(&self) -> impl Iterator<Item = &NodeName> {
+        self.reservation.iter().flat_map(|reservation| {
+            reservation.node.iter().chain(self.members.iter().map(|(_, node)| node))
+        })
+    }
+
+    /// Returns what to reserve, which is nothing during a pause, or `None` if no reservation helps.
+    fn renew(&mut self, cluster: &Cluster, now_ms: u64) -> Option<Packing> {
         let shortage_on = |node: &NodeName| shortage(cluster, &self.record, node);
         let idle_ms = |reservation: &Reservation| now_ms.saturating_sub(reservation.progress_ms);
         let ended = self.reservation.take_if(|last| idle_ms(last) >= 2 * last.timeout_ms);
@@ -139,19 +152,24 @@ impl BlockedPod {
                 .filter_map(|(name, _)| Some((Some(name) == tried, shortage_on(name)?, name)));
             Reservation {
                 node: nodes.min().map(|(_, _, name)| name.clone()),
-                shortage: u128::MAX,
+                progress: (0, Reverse(u128::MAX)),
                 progress_ms: now_ms,
                 timeout_ms: ended
                     .as_ref()
                     .map_or(RESERVATION_TIMEOUT_MS, |last| 2 * last.timeout_ms),
             }
         });
-        let node = reservation.node.clone()?;
-        let shortage = shortage_on(&node)?;
-        if shortage < reservation.shortage {
-            (reservation.shortage, reservation.progress_ms) = (shortage, now_ms);
+        let (mut packing, mut shortage) = (self.members.clone(), 0);
+        if packing.is_empty() {
+            let node = reservation.node.clone()?;
+            shortage = shortage_on(&node)?;
+            packing.push((self.record.clone(), node));
         }
-        Some((node, idle_ms(reservation) < reservation.timeout_ms))
+        let progress = (self.members.len(), Reverse(shortage));
+        if progress > reservation.progress {
+            (reservation.progress, reservation.progress_ms) = (progress, now_ms);
+        }
+        Some(if idle_ms(reservation) < reservation.timeout_ms { packing } else { Vec::new() })
     }
 }
 

@@ -12,6 +12,7 @@ pub mod classes;
 pub mod cluster;
 mod explain;
 pub mod explanation;
+mod groups;
 mod images;
 mod inter_pod;
 mod memory;

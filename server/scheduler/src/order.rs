@@ -85,7 +85,7 @@ pub(super) fn resume_move_id(record: &Record) -> Option<String> {
     record.inspect_pod(|pod| {
         let request = boss_proto::queue::request(pod)?;
         let may_move = hibernation::is_hibernated(pod)
-            && (request.timeout_seconds > 0 || !request.lease_name.is_empty())
+            && boss_proto::queue::is_awaited(request)
             && hibernation::last_move(pod).is_none_or(|failed| failed.id != id);
         may_move.then_some(id)
     })

@@ -305,6 +305,11 @@ impl Queue {
         }
     }
 
+    /// Whether the pod is ready or parked.
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.waiting.contains_key(key) || self.parked_signatures.contains_key(key)
+    }
+
     /// Whether no pod is ready.
     #[must_use]
     pub(crate) fn is_idle(&self) -> bool {

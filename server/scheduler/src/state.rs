@@ -3,6 +3,7 @@
 //! nothing and never waits.
 
 mod events;
+mod groups;
 mod queued;
 
 use std::{
@@ -40,6 +41,8 @@ pub struct SchedulerState {
     cluster: Cluster,
     queue: Queue,
     blocked: BlockedPods,
+    /// The pods that were admitted with their group, and have no node yet.
+    admitted: BTreeMap<Key, Arc<Record>>,
     /// Pods whose binding the registry rejected although they fit. They are retried once this state
     /// has caught up.
     postponed: HashMap<Key, Arc<Record>>,
@@ -176,39 +179,48 @@ impl SchedulerState {
         self.queue.is_idle()
     }
 
-    /// Plans at most one log entry's worth of pending pods, and assumes their placements.
+    /// Plans one log entry's worth of pending pods, or a larger group, and assumes their placements.
     pub fn plan(&mut self, context: &PlanContext<'_>) -> Plan {
         let mut plan = Plan::default();
         let mut quotas = QuotaForecast::new(context.view);
         while !plan.is_full()
-            && let Some(mut pending) = self.queue.pop(&self.cluster.shares)
+            && let Some(pending) = self.queue.pop(&self.cluster.shares)
         {
-            let key = pending.record.key.clone();
-            pending.signature.architectures = Architectures::of(&self.cluster, &pending.record);
-            if let Architectures::Unresolved(image) = &pending.signature.architectures {
-                self.unresolved.insert((key.namespace, image.clone()), pending.record.clone());
-                self.queue.park(pending, Arc::default());
-                continue;
-            }
-            let reserved = self.cluster.unreserve(&key);
-            if Operation::of(&pending.record).is_some() {
-                self.plan_queued(pending, context, &mut quotas, &mut plan);
-            } else {
-                match self.try_place(&pending, context) {
-                    Ok(placement) => {
-                        self.cluster.assume(pending.record.clone(), &placement);
-                        plan.bound.push((pending, placement));
-                    }
-                    Err(reason) => self.park(pending, reason, context.needs_status, &mut plan),
-                }
-            }
-            // If the pod was placed elsewhere or now waits for another node, its old reservation is
-            // free for others.
-            if let Some(node) = reserved.filter(|node| self.cluster.node_for(&key) != Some(node)) {
-                self.wake_for(&node);
-            }
+            self.plan_pod(pending, context, &mut quotas, &mut plan);
         }
         plan
+    }
+
+    fn plan_pod(
+        &mut self,
+        mut pending: QueuedPod,
+        context: &PlanContext<'_>,
+        quotas: &mut QuotaForecast,
+        plan: &mut Plan,
+    ) {
+        let key = pending.record.key.clone();
+        pending.signature.architectures = Architectures::of(&self.cluster, &pending.record);
+        if let Architectures::Unresolved(image) = &pending.signature.architectures {
+            self.unresolved.insert((key.namespace, image.clone()), pending.record.clone());
+            return self.queue.park(pending, Arc::default());
+        }
+        let reserved = self.cluster.unreserve(&key);
+        if Operation::of(&pending.record).is_some() {
+            self.plan_queued(pending, context, quotas, plan);
+        } else {
+            match self.try_place(&pending, context) {
+                Ok(placement) => {
+                    self.cluster.assume(pending.record.clone(), &placement);
+                    plan.bound.push((pending, placement));
+                }
+                Err(reason) => self.park(pending, reason, context.needs_status, plan),
+            }
+        }
+        // If the pod was placed elsewhere or now waits for another node, its old reservation is
+        // free for others.
+        if let Some(node) = reserved.filter(|node| self.cluster.node_for(&key) != Some(node)) {
+            self.wake_for(&node);
+        }
     }
 
     fn try_place(
@@ -306,7 +318,7 @@ impl SchedulerState {
     }
 
     /// Places a pod that does not exist yet, and assumes the placement. Returns `None` if other
-    /// pods are queued ahead of it, if it is gated or fits nowhere, or if its key is already assigned.
+    /// pods are queued ahead of it, if it is gated, waits for its group or fits nowhere, or if its key is already assigned.
     pub fn place_new(&mut self, pod: &Arc<Record>) -> Option<Placement> {
         let comes_first = self.is_idle() && self.postponed.is_empty();
         if !comes_first || pod.bound_to().is_some() || self.cluster.node_of(&pod.key).is_some() {
@@ -314,7 +326,8 @@ impl SchedulerState {
         }
         let would_overtake = self.blocked.has_earlier(pod, &self.cluster.shares)
             || (Operation::of(pod).is_some() && self.blocked.has_namespace(&pod.key.namespace));
-        if would_overtake || pod.is_pod_matching(|pod| pod.is_gated) {
+        let is_in_group = crate::groups::size_of(pod) > 1;
+        if would_overtake || is_in_group || pod.is_pod_matching(|pod| pod.is_gated) {
             return None;
         }
         if self.queue.len().1 > 0 && self.queue.verdict(&Signature::for_pod(pod)).is_some() {

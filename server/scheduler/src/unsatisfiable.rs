@@ -1,7 +1,10 @@
 //! Finds queued pods for which waiting is pointless: those that exceed an empty cluster or quota,
 //! and those that need the resources of the pods that wait for them.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use boss_proto::{
     ids::NodeName, kind::Kind, object::Resource, queue::GROUP, snapshots::FORKED_FROM,
@@ -13,21 +16,17 @@ use boss_raft_state::{
     quota::QuotaForecast,
 };
 
-use super::{Cluster, NoFit, architectures::Architectures, moves::Checkpoint, node_groups};
+use super::{Cluster, NoFit, architectures::Architectures, groups, moves::Checkpoint, node_groups};
 
-/// Explains why the pod would fit no node even if only the `remaining` pods were left.
+/// Explains why the pod would fit no node even if the nodes had only this usage.
 pub(super) fn exceeds_nodes(
     view: &View,
     cluster: &Cluster,
     pod: &Record,
-    remaining: &[&Record],
+    mut usage: HashMap<NodeName, NodeUsage>,
 ) -> Option<String> {
     let spec = pod.pod()?.spec.as_ref()?;
-    let mut usage: HashMap<&NodeName, NodeUsage> = HashMap::new();
-    for other in remaining {
-        let used = usage.entry(cluster.node_of(&other.key)?).or_default();
-        used.reserve(other.pod()?, &other.pod_summary()?.provider);
-    }
+    let is_empty = usage.values().all(|used| *used == NodeUsage::default());
     let checkpoint = Checkpoint::of(cluster, pod);
     let mut rejected = Vec::new();
     let architectures = Architectures::of(cluster, pod);
@@ -45,8 +44,7 @@ pub(super) fn exceeds_nodes(
         rejected.push((name.clone(), reasons));
     }
     let may_get_node = rejected.is_empty()
-        || (node_groups::could_fit(view, spec)
-            && (remaining.is_empty() || can_grow(view, cluster)));
+        || (node_groups::could_fit(view, spec) && (is_empty || can_grow(view, cluster)));
     (!may_get_node).then(|| NoFit { rejected }.message())
 }
 
@@ -69,15 +67,15 @@ fn is_transient(reason: &Rejected) -> bool {
     }
 }
 
-/// Explains why a fork or a pod of a group cannot start before a pod ends whose client waits for it,
+/// Explains why forks or pods of one group cannot all start before a pod ends whose client waits for them,
 /// or for one of the `blocked` pods: a source, or a pod from the same call.
 pub(super) fn deadlock<'a>(
     view: &View,
     cluster: &'a Cluster,
-    pod: &'a Record,
+    pods: &'a [Arc<Record>],
     blocked: impl Iterator<Item = &'a Record>,
 ) -> Option<String> {
-    let own = Call::of(pod)?;
+    let own = Call::of(pods.first()?)?;
     let calls: HashSet<_> = blocked.filter_map(Call::of).chain([own]).collect();
     let forks = calls.iter().filter(|call| call.forked_ms.is_some());
     let sources: HashSet<_> = forks.map(|call| (call.namespace, call.name)).collect();
@@ -87,12 +85,21 @@ pub(super) fn deadlock<'a>(
                 || Call::of(other).is_some_and(|call| calls.contains(&call)))
     });
     let held: Vec<&Record> = held.collect();
-    let lacking = match QuotaForecast::with_only(view, &held).check(pod) {
+    let lacking = match QuotaForecast::with_only(view, &held).check_all(pods) {
         Err(rejection) => rejection.to_string(),
-        Ok(()) => exceeds_nodes(view, cluster, pod, &held)?,
+        Ok(()) => {
+            let mut usage: HashMap<NodeName, NodeUsage> = HashMap::new();
+            for other in held {
+                let used = usage.entry(cluster.node_of(&other.key)?.clone()).or_default();
+                used.reserve(other.pod()?, &other.pod_summary()?.provider);
+            }
+            let (last, others) = pods.split_last()?;
+            let (_, left_over) = groups::pack(cluster, others, &mut usage, is_transient);
+            exceeds_nodes(view, cluster, left_over.as_ref().unwrap_or(last), usage)?
+        }
     };
     Some(format!(
-        "it does not fit beside the sandboxes that are waiting for forks or for the rest of their group ({lacking}): request fewer at a time"
+        "it does not fit beside the rest of its group and the sandboxes that are waiting for forks ({lacking}): request fewer at a time"
     ))
 }
 

@@ -181,7 +181,7 @@ fn explain(view: &View, pod: &Record) -> (&'static str, String) {
     match rejected.collect() {
         Some(rejected) => ("Nodes", NoFit { rejected }.message()),
         None => {
-            let message = "its requests fit: it waits for earlier pods or for free memory, unless bossctl why finds that no node fits";
+            let message = "its requests fit: it waits for earlier pods, for the rest of its group or for free memory, unless bossctl why finds that no node fits";
             ("Turn", message.to_owned())
         }
     }

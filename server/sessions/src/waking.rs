@@ -28,7 +28,7 @@ use tonic::Code;
 
 use super::Sessions;
 
-/// The longest wait for a pod. Its memory may come from the bucket.
+/// The longest wait for a pod that has room. Its memory may come from the bucket.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a caller waits for the leader to find another node after a failed restore.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -111,11 +111,26 @@ impl Sessions {
         sandbox_uid: &str,
         if_hibernated: IfHibernated,
     ) -> Result<(), Error> {
-        let waiting = self.wake_and_wait(key, sandbox_uid, if_hibernated);
-        tokio::time::timeout(WAIT_TIMEOUT, waiting).await.map_err(|_| {
-            let seconds = WAIT_TIMEOUT.as_secs();
-            Error::Precondition(format!("{key} has not woken after {seconds} s: see its events"))
-        })?
+        let mut waiting = self.wake_and_wait(key, sandbox_uid, if_hibernated);
+        let mut was_evicted = false;
+        loop {
+            if let Ok(result) = tokio::time::timeout(WAIT_TIMEOUT, &mut waiting).await {
+                return result;
+            }
+            // A pause that Boss has chosen fails no call, and the wake after it gets its full time.
+            let is_evicted = self
+                .deps
+                .handle
+                .view()
+                .get(key)
+                .and_then(|record| record.pod())
+                .is_some_and(is_evicted);
+            if !std::mem::replace(&mut was_evicted, is_evicted) && !is_evicted {
+                let seconds = WAIT_TIMEOUT.as_secs();
+                let message = format!("{key} has not woken after {seconds} s: see its events");
+                return Err(Error::Precondition(message));
+            }
+        }
     }
 
     fn wake_and_wait<'a>(

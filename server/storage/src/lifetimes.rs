@@ -164,6 +164,7 @@ impl Lifetimes {
                     Write::delete_unchanged(record)
                 }
             },
+            PodAction::Postpone(by_ms) => Write::update(record, plan::postponed(pod, by_ms)?),
             PodAction::StopForReset => {
                 // A pod whose successor would be rejected keeps running.
                 self.recreate_write(view, record, "", now_ms)?;
@@ -243,7 +244,7 @@ impl Lifetimes {
         self.schedule(record, now_ms + REJECTION_RETRY_MS);
     }
 
-    fn report_done(&self, record: &Record, pod_action: PodAction) {
+    fn report_done(&mut self, record: &Record, pod_action: PodAction) {
         self.failures.resolve(&record.metadata().uid, Self::NAME);
         match pod_action {
             PodAction::Expire(action) => {
@@ -278,6 +279,12 @@ impl Lifetimes {
                     if snapshot.is_some() && cause == plan::RESET { plan::RESTORE } else { cause };
                 let message = format!("{cause}: the pod replaces {}; {loss}", record.uid());
                 self.record_event(new, "Recreated", message, EventType::Warning);
+            }
+            PodAction::Postpone(by_ms) => {
+                let scheduled = self.scheduled.get_mut(&record.key);
+                if let Some((_, postponed_ms)) = scheduled.and_then(|it| it.state.pause.as_mut()) {
+                    *postponed_ms += by_ms;
+                }
             }
             PodAction::Warn(..) | PodAction::StopForReset => {}
         }

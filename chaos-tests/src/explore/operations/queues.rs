@@ -16,6 +16,7 @@ use crate::explore::{
 
 pub(super) const OPERATIONS: &[Operation] = &[
     operation!("queue-run", Model::is_unrestricted, run).on_cluster().weight(2),
+    operation!("queue-groups", Model::is_unrestricted, groups).on_cluster(),
     operation!(
         "queue-resume",
         |model, slot| {
@@ -56,6 +57,29 @@ async fn run(world: &mut World, step: Step) -> Done {
             );
         }
     }
+    world.must("", &format!("delete namespace {namespace}")).await.map(drop)
+}
+
+/// Queues the members of two groups in turns, under a quota that has room for one and a half.
+async fn groups(world: &mut World, step: Step) -> Done {
+    let namespace = &format!("groups-{}", world.token());
+    world.must("", &format!("create namespace {namespace}")).await?;
+    let quota = json!({ "spec": { "hard": { "pods": "3" } } });
+    world.apply(namespace, object("ResourceQuota", "three", quota)).await?;
+    for name in ["a1", "b1", "a2", "b2"] {
+        let container = json!({ "name": "main", "image": image::NAME, "imagePullPolicy": "Never" });
+        let spec =
+            json!({ "queue": {}, "terminationGracePeriodSeconds": 0, "containers": [container] });
+        let mut pod = object("Pod", name, json!({ "spec": spec }));
+        pod["metadata"]["labels"] = json!({ queue::GROUP: &name[..1], queue::GROUP_SIZE: "2" });
+        world.apply(namespace, pod).await?;
+        if name == "a2" && step.flip(1) {
+            kills::kill(world, step).await?;
+        }
+    }
+    wait_for_queue(world, namespace, &["b1", "b2"]).await?;
+    world.must(namespace, "delete pod a1").await?;
+    wait_for_queue(world, namespace, &[]).await?;
     world.must("", &format!("delete namespace {namespace}")).await.map(drop)
 }
 

@@ -1,11 +1,14 @@
 //! Predicts which queued pods the quotas will admit, by the rules of apply.
 
+use std::sync::Arc;
+
 use boss_proto::{queue, v1::Object};
 
 use super::{ObjectChange, QuotaLedger, extended, growth_of};
 use crate::{ApplyVersion, Record, Registry, Rejection};
 
 /// A copy of the quota usage, to which planned admissions are added. Cheap to create.
+#[derive(Clone)]
 pub struct QuotaForecast {
     version: ApplyVersion,
     ledger: QuotaLedger,
@@ -45,6 +48,17 @@ impl QuotaForecast {
         if let Some(after) = self.admitted(&pod.key.namespace, &pod.object).and_then(Record::new) {
             self.ledger.change(&pod.key, Some(&pod), Some(&after));
         }
+    }
+
+    /// Checks that the queued pods fit together.
+    pub fn check_all(&self, pods: &[Arc<Record>]) -> Result<(), Rejection> {
+        let Some((last, others)) = pods.split_last() else { return Ok(()) };
+        let mut forecast = self.clone();
+        for pod in others {
+            forecast.check(pod)?;
+            forecast.admit(pod);
+        }
+        forecast.check(last)
     }
 
     /// Whether a queued pod needs the resource that a [`Rejection::QuotaExceeded`] names.

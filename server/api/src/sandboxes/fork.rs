@@ -12,6 +12,7 @@ use boss_proto::{
     kind::Kind,
     limits::{CONTAINERS_MAX, TXN_OPERATIONS_MAX, TXN_STORED_BYTES_MAX},
     object::Resource,
+    queue::{GROUP, GROUP_SIZE},
     snapshots::{self, FORKED_FROM, FORKS_MAX, Phase},
     v1::{self, ForkRequest, ForkResponse, OwnerReference, Pod, compare::Condition, txn_result},
 };
@@ -19,6 +20,7 @@ use boss_raft_state::{ApplyVersion, Digest, View, rbac::Attributes};
 use boss_server_access::error::{Error, status::to_refusal};
 use boss_server_admission::{Write, authorize};
 use boss_server_objects::derived_pod::{self, Derivation};
+use boss_server_objects::fnv1a;
 use boss_server_registry::{
     reads::Consistency,
     writes::{IncomingWrite, Reply, ReplyWithWarnings},
@@ -137,8 +139,14 @@ impl SandboxCall<'_> {
         }
         let mut template = template(source, request);
         check_size(&template, request.count as usize, self.view().apply_version())?;
-        let spec = template.spec.get_or_insert_default();
         let has_queue = self.view().apply_version() >= ApplyVersion::WITH_QUEUES;
+        if has_queue && request.queue.is_some() && request.count > 1 {
+            let group = format!("fork-{:016x}", fnv1a(&[&names.snapshot(0)]));
+            let labels = [(GROUP, group), (GROUP_SIZE, request.count.to_string())];
+            let metadata = template.metadata.get_or_insert_default();
+            metadata.labels.extend(labels.map(|(key, value)| (key.to_owned(), value)));
+        }
+        let spec = template.spec.get_or_insert_default();
         spec.queue = request.queue.clone().filter(|_| has_queue);
         let mut captures = Vec::new();
         for (index, container) in spec.containers.iter_mut().enumerate() {

@@ -122,6 +122,16 @@ impl Simulation {
         });
     }
 
+    /// Requests members of groups of this size. A name without its last digit is the group.
+    fn join(&mut self, names: &str, size: usize) {
+        for name in names.split(' ') {
+            let labels =
+                [(queue::GROUP, &name[..name.len() - 1]), (queue::GROUP_SIZE, &size.to_string())];
+            let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            self.request_with(name, 1, |pod| pod.metadata.as_mut().unwrap().labels = labels);
+        }
+    }
+
     fn finish(&mut self, name: &str) {
         let record = self.registry.get(&key(name)).unwrap().clone();
         let mut pod = self.pod(name);
@@ -248,6 +258,57 @@ fn forks_go_first_and_the_one_that_completes_a_deadlock_fails() {
         cluster.finish("a2");
         assert_eq!(cluster.running(), ["a1", "a1-fork"]);
     }
+}
+
+#[test]
+fn groups_whose_members_arrive_in_turns_are_admitted_whole_one_after_the_other() {
+    for mut cluster in limited_to(4) {
+        cluster.join("ax1 ay1 ax2 ay2", 3);
+        assert_eq!(cluster.running(), [""; 0]);
+        cluster.join("ax3 ay3", 3);
+        cluster.finish("ax1");
+        assert_eq!(cluster.running(), ["ax2", "ax3"]);
+        cluster.finish("ax2");
+        assert_eq!(cluster.running(), ["ax3", "ay1", "ay2", "ay3"]);
+    }
+}
+
+#[test]
+fn a_group_that_can_never_fit_fails_at_once_even_behind_other_pods() {
+    for mut cluster in limited_to(2) {
+        cluster.request("a1 a2 a3", 1);
+        cluster.join("ax1 ax2 ax3", 3);
+        for name in ["ax1", "ax2", "ax3"] {
+            assert_eq!(cluster.pod(name).status.unwrap().reason, queue::DEADLOCK);
+        }
+    }
+}
+
+#[test]
+fn later_pods_leave_a_group_the_places_that_become_free() {
+    for mut cluster in limited_to(3) {
+        cluster.request("a1 a2 a3", 1);
+        cluster.join("ax1 ax2 ax3", 3);
+        cluster.request("a4", 1);
+        cluster.finish("a1");
+        cluster.finish("a2");
+        assert_eq!(cluster.running(), ["a3"]);
+        cluster.finish("a3");
+        assert_eq!(cluster.running(), ["ax1", "ax2", "ax3"]);
+    }
+}
+
+#[test]
+fn a_group_stops_holding_back_nodes_on_which_nothing_ends() {
+    let mut cluster = Simulation::new(3, [""; 2], "");
+    cluster.request("a1", 1);
+    cluster.join("ax1 ax2 ax3", 3);
+    cluster.request("a2", 1);
+    assert_eq!(cluster.running(), ["a1"]);
+    cluster.now_ms += 30_000;
+    cluster.scheduler.retry_queued();
+    cluster.schedule();
+    assert_eq!(cluster.running(), ["a1", "a2"]);
 }
 
 #[test]

@@ -110,7 +110,7 @@ pub(super) fn drop_request(record: &Record) -> Write {
         return Write::delete_unchanged(record);
     }
     let mut pod = record.pod().cloned().unwrap_or_default();
-    pod.spec.get_or_insert_default().queue = None;
+    pod.spec.get_or_insert_default().queue = queue::without_client(&pod);
     Write::update(record, pod)
 }
 
@@ -136,7 +136,11 @@ pub(super) fn decide(record: &Record, decision: &Decision, now_ms: u64) -> Write
             });
             Write::update(record, pod)
         }
-        Decision::Reject { .. } if !queue::is_unadmitted(spec) => drop_request(record),
+        Decision::Reject { .. } if !queue::is_unadmitted(spec) => {
+            let mut pod = record.pod().cloned().unwrap_or_default();
+            pod.spec.get_or_insert_default().queue = None;
+            Write::update(record, pod)
+        }
         Decision::Reject { reason, message } => {
             status.phase = PodPhase::Failed.to_string();
             (*reason).clone_into(&mut status.reason);

@@ -11,6 +11,7 @@ use boss_server_objects::nodes::is_ready;
 
 use super::SchedulerState;
 use crate::{
+    groups,
     order::{Operation, Rank, awaits_binding, awaits_resume, is_hibernation_requested},
     pressures,
 };
@@ -23,7 +24,7 @@ impl SchedulerState {
     /// Applies events about nodes, pods, claims, snapshots and namespaces, and requeues the postponed
     /// pods.
     pub fn apply_events(&mut self, events: &[Arc<Event>]) {
-        let mut has_released = false;
+        let (mut has_released, mut has_new_member) = (false, false);
         for event in events {
             match event.record.key.kind {
                 Kind::Node => self.apply_node_event(event),
@@ -33,10 +34,13 @@ impl SchedulerState {
                     self.cluster.set_snapshot(&event.record.key, current);
                 }
                 Kind::Namespace => self.apply_namespace_event(event),
-                _ => has_released |= self.apply_pod_event(event),
+                _ => {
+                    has_new_member |= groups::name_of(&event.record).is_some();
+                    has_released |= self.apply_pod_event(event);
+                }
             }
         }
-        if has_released {
+        if has_released || has_new_member {
             self.queue.wake_queued();
         }
         self.wake_related();

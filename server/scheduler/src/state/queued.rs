@@ -1,6 +1,6 @@
 //! Decides on a pod that has `spec.queue` when its turn comes: checks its quotas, and then the nodes.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{
     ids::NodeName,
@@ -61,7 +61,7 @@ enum Attempt {
 impl SchedulerState {
     pub(super) fn plan_queued(
         &mut self,
-        mut pending: QueuedPod,
+        pending: QueuedPod,
         context: &PlanContext<'_>,
         quotas: &mut QuotaForecast,
         plan: &mut Plan,
@@ -69,11 +69,14 @@ impl SchedulerState {
         if let Some((message, signature)) = self.known_verdict(&pending) {
             return self.queue.park(QueuedPod { signature, ..pending }, message);
         }
+        let Some(mut pending) = self.plan_group(pending, context, quotas, plan) else { return };
         let pod = pending.record.clone();
         let mut attempt = match quotas.check(&pod) {
             Err(Rejection::QuotaExceeded { resource, .. }) => {
                 Attempt::Wait(Blocker::Quota(resource))
             }
+            // Its group has waited for the earlier pods.
+            Ok(()) if self.admitted.contains_key(&pod.key) => self.try_nodes(&pod, context),
             Ok(()) if !self.blocked.is_quota_reserved(&pod, quotas) => {
                 self.with_reservations(&pod, context, |state| state.try_nodes(&pod, context))
             }
@@ -96,14 +99,14 @@ impl SchedulerState {
                 plan.decided.push((pending, decision));
             }
             Attempt::Wait(blocker) => {
-                self.blocked.insert(&pod, blocker);
+                self.blocked.insert(&pod, blocker, Vec::new());
                 if self.cluster.affinity.matching_anti_affinity(&pod).next().is_some() {
                     pending.signature = pending.signature.labelled(&pod);
                 }
                 self.queue.park(pending, Arc::default());
             }
             Attempt::Preempt(preemption) => {
-                self.blocked.insert(&pod, Blocker::Turn);
+                self.blocked.insert(&pod, Blocker::Turn, Vec::new());
                 let signature = pending.signature.clone().for_single_pod(&pod);
                 self.queue.park(QueuedPod { record: pod, signature }, Arc::default());
                 self.start_preemption(pending, preemption, plan);
@@ -133,7 +136,8 @@ impl SchedulerState {
     }
 
     pub(super) fn unblock(&mut self, pod: &Record) {
-        if let Some(node) = self.blocked.remove(pod) {
+        self.admitted.remove(&pod.key);
+        for node in self.blocked.remove(pod) {
             self.wake_for(&node);
         }
     }
@@ -211,10 +215,23 @@ impl SchedulerState {
         self.find_victims(record, &no_fit, context).map(Attempt::Preempt)
     }
 
-    fn rejection(&self, pod: &Record, context: &PlanContext<'_>) -> Option<Decision> {
+    fn rejection(&self, pod: &Arc<Record>, context: &PlanContext<'_>) -> Option<Decision> {
         if self.blocked.is_known_follower(pod) {
             return None;
         }
+        self.size_rejection(pod, context).or_else(|| {
+            let (pods, blocked) = (std::slice::from_ref(pod), self.blocked.pods());
+            let message = unsatisfiable::deadlock(context.view, &self.cluster, pods, blocked)?;
+            Some(Decision::Reject { reason: queue::DEADLOCK, message })
+        })
+    }
+
+    /// Rejects a pod that exceeds a quota or every node by itself.
+    pub(super) fn size_rejection(
+        &self,
+        pod: &Record,
+        context: &PlanContext<'_>,
+    ) -> Option<Decision> {
         let PlanContext { view, now_ms, .. } = *context;
         let reason = Reason::Unschedulable.as_str();
         if let Err(rejection) = QuotaForecast::with_only(view, &[]).check(pod) {
@@ -223,13 +240,13 @@ impl SchedulerState {
         let rank = Rank::of(pod);
         if pod.bound_to().is_none()
             && now_ms.saturating_sub(rank.since_ms) < FAIL_FAST_MS
-            && let Some(lacking) = unsatisfiable::exceeds_nodes(view, &self.cluster, pod, &[])
+            && let Some(lacking) =
+                unsatisfiable::exceeds_nodes(view, &self.cluster, pod, HashMap::new())
         {
             let message = format!("it would not fit an empty cluster either: {lacking}");
             return Some(Decision::Reject { reason, message });
         }
-        let message = unsatisfiable::deadlock(view, &self.cluster, pod, self.blocked.pods())?;
-        Some(Decision::Reject { reason: queue::DEADLOCK, message })
+        None
     }
 
     /// Retries the queued pods. Quotas and reservations change without an event for the scheduler.

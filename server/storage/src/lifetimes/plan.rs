@@ -2,6 +2,7 @@
 
 use boss_proto::{
     hibernation,
+    inodes::{self, Cause},
     intent::{PodPhase, RunState},
     lifetime::{
         self, ExpiryAction, InfrastructureFailure, RECOVERY_SECONDS_DEFAULT, RecoveryPolicy,
@@ -18,6 +19,10 @@ use boss_server_objects::{
 
 /// How long before its expiry a pod gets a warning, or half of its lifetime if that is less.
 const WARNING_MS: u64 = 60_000;
+/// The first postponement of an expiry. Later ones are half of the pause so far.
+const POSTPONEMENT_MIN_MS: u64 = 10_000;
+/// The longest pause that is made up for. An abandoned pod may never wake, and must still expire.
+const POSTPONED_MS_MAX: u64 = 3_600_000;
 /// The cause recorded for a pod that is recreated on request.
 pub(super) const RESET: &str = "Reset";
 /// The cause recorded for a pod that is restored from a snapshot.
@@ -32,6 +37,8 @@ pub(super) enum PodAction {
     /// Warn that the pod expires at this time.
     Warn(ExpiryAction, u64),
     Expire(ExpiryAction),
+    /// Postpone the expiry by these milliseconds.
+    Postpone(u64),
     /// Stop the pod before a reset, so that the old and the new pod never use the same volumes and
     /// ports at once.
     StopForReset,
@@ -40,12 +47,14 @@ pub(super) enum PodAction {
 }
 
 /// This leader's in-memory state of a pod. A new leader may warn again, and restarts the recovery
-/// delay.
+/// delay and the postponements.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct PodState {
     /// The expiry time for which a warning was recorded.
     pub(super) warned_for_ms: Option<u64>,
     pub(super) failed_since_ms: Option<u64>,
+    /// Since when the pod is hibernated to make room, and how far its expiry was postponed for that.
+    pub(super) pause: Option<(u64, u64)>,
 }
 
 /// Returns the pod's next action, with its time.
@@ -56,7 +65,11 @@ pub(super) fn next_action(
 ) -> Option<(u64, PodAction)> {
     let spec = pod.spec.as_ref()?;
     // A due expiry takes precedence, however long a recovery has been due.
-    let actions = [expiry_action(pod, spec, state), recovery_action(pod, spec, state, now_ms)];
+    let actions = [
+        expiry_action(pod, spec, state),
+        postponement(pod, spec, state, now_ms),
+        recovery_action(pod, spec, state, now_ms),
+    ];
     actions.into_iter().flatten().min_by_key(|(at_ms, _)| now_ms.max(*at_ms))
 }
 
@@ -81,6 +94,22 @@ fn expiry_action(pod: &Pod, spec: &PodSpec, pod_state: &PodState) -> Option<(u64
             (at_ms.saturating_sub(warning_ms(expiry)), PodAction::Warn(action, at_ms))
         }
     })
+}
+
+/// A pause that Boss has chosen does not use up the pod's lifetime. The expiry is postponed in advance,
+/// so that no reader of the pod ever finds it expired.
+fn postponement(
+    pod: &Pod,
+    spec: &PodSpec,
+    state: &mut PodState,
+    now_ms: u64,
+) -> Option<(u64, PodAction)> {
+    let pause = state.pause.take();
+    let is_paused = inodes::automatic_cause(pod) == Some(Cause::Eviction);
+    lifetime::expires_at_ms(spec).filter(|at_ms| is_paused && *at_ms > now_ms)?;
+    let (since_ms, postponed_ms) = *state.pause.insert(pause.unwrap_or((now_ms, 0)));
+    let step_ms = (postponed_ms / 2).max(POSTPONEMENT_MIN_MS).min(POSTPONED_MS_MAX - postponed_ms);
+    (step_ms > 0).then_some((since_ms + postponed_ms, PodAction::Postpone(step_ms)))
 }
 
 fn warning_ms(expiry: &Expiry) -> u64 {
@@ -126,6 +155,15 @@ fn recovery_action(
     let since_ms = *state.failed_since_ms.insert(since_ms.unwrap_or(now_ms));
     let delay_s = recovery.after_seconds.unwrap_or(RECOVERY_SECONDS_DEFAULT);
     Some((since_ms + u64::from(delay_s) * 1_000, PodAction::Recreate(failure.as_str())))
+}
+
+/// Returns the pod with a later expiry.
+pub(super) fn postponed(pod: &Pod, by_ms: u64) -> Option<Pod> {
+    let mut pod = pod.clone();
+    let spec = pod.spec.as_mut()?;
+    let at_ms = lifetime::expires_at_ms(spec)?.saturating_add(by_ms);
+    spec.expiry.as_mut()?.expires_at = Some(lifetime::timestamp(at_ms));
+    Some(pod)
 }
 
 /// Builds the pod that replaces `old`, with annotations that record this. It keeps the expiry time.
@@ -193,6 +231,31 @@ mod tests {
     }
 
     #[test]
+    fn a_pod_that_was_hibernated_to_make_room_expires_an_hour_late_if_it_never_wakes() {
+        let mut paused =
+            pod("runState: Hibernated, expiry: {expiresAt: '1970-01-01T00:00:05Z'}", "");
+        inodes::mark_automatic(&mut paused, Cause::Eviction);
+        hibernation::update_progress(&mut paused, |progress| {
+            (progress.generation, progress.previous_run_state) = (1, "Running".to_owned());
+        });
+        let (mut state, mut now_ms, mut writes) = (PodState::default(), 0, 0);
+        loop {
+            let (at_ms, action) = next_action(&paused, &mut state, now_ms).unwrap();
+            now_ms = now_ms.max(at_ms);
+            match action {
+                PodAction::Warn(_, at_ms) => state.warned_for_ms = Some(at_ms),
+                PodAction::Postpone(by_ms) => {
+                    paused = postponed(&paused, by_ms).unwrap();
+                    state.pause.as_mut().unwrap().1 += by_ms;
+                    writes += 1;
+                }
+                _ => break,
+            }
+        }
+        assert_eq!((now_ms, writes), (5_000 + POSTPONED_MS_MAX, 15));
+    }
+
+    #[test]
     fn each_expiry_causes_one_warning_and_one_action() {
         use ExpiryAction::{Delete, Stop, Suspend};
         for (extra_fields, state, phase, warned, expected) in [
@@ -226,7 +289,7 @@ mod tests {
             let spec = format!(
                 "runState: {state}, expiry: {{expiresAt: '1970-01-01T00:02:00Z', {extra_fields}}}"
             );
-            let mut pod_state = PodState { warned_for_ms: warned, failed_since_ms: None };
+            let mut pod_state = PodState { warned_for_ms: warned, ..PodState::default() };
             let action = next_action(&pod(&spec, &format!("phase: {phase}")), &mut pod_state, 0);
             assert_eq!(action, expected, "{spec} {phase}");
         }
