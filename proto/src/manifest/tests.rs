@@ -3,7 +3,6 @@
 use proptest::{collection::btree_map, prelude::*};
 
 use super::*;
-use crate::limits::OBJECT_BYTES_MAX;
 use crate::object::Resource;
 
 const POD: &str = r#"
@@ -347,7 +346,8 @@ fn a_text_or_object_over_the_limit_is_refused() {
         Problem::FileTooLarge { .. }
     ));
     let object = |len: usize| pod_with("value: \"1\"", &format!("value: {}", "x".repeat(len)));
-    let spare_bytes = OBJECT_BYTES_MAX - from_yaml(POD).unwrap()[0].encoded_len();
+    let spare_bytes = crate::size::bytes_max(&from_yaml(POD).unwrap()[0])
+        - from_yaml(POD).unwrap()[0].encoded_len();
     assert!(from_yaml(&object(spare_bytes - 100)).is_ok());
     assert!(matches!(problem(&object(spare_bytes + 1)), Problem::ObjectTooLarge { .. }));
 }

@@ -84,7 +84,7 @@ async fn bad_input_changes_nothing_and_names_the_field() {
     let mut big = pod("big", "");
     big.metadata_mut().unwrap().annotations.insert("a".into(), "x".repeat(60 * 1024));
     let Some(boss_proto::v1::object::Body::Pod(body)) = big.body.as_mut() else { panic!("a pod") };
-    body.spec.as_mut().unwrap().containers[0].args.push("x".repeat(100 * 1024));
+    body.spec.as_mut().unwrap().containers[0].args.push("x".repeat(300 * 1024));
     check_reason(create(&mut registry, big).await, "TOO_LARGE");
     let in_other_namespace = object(
         "kind: Pod\nmetadata: {name: web, namespace: nowhere}\nspec: {containers: [{command: [x]}]}",
