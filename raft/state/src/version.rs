@@ -136,7 +136,8 @@ pub(super) const STORED_CLAIM_PROTECTION: ApplyVersion = ApplyVersion(20);
 /// servers would drop the request, its status and those annotations.
 const DRAINS: ApplyVersion = ApplyVersion(21);
 
-/// Since this version the command lines of a pod share the size limit of its annotations.
+/// Since this version the command lines of a pod share the size limit of its annotations, and a pod
+/// that has woken keeps its quota during a reset.
 pub(super) const LONG_COMMANDS: ApplyVersion = ApplyVersion(22);
 
 /// The version of the rules by which commands are applied. It never decreases.

@@ -13,7 +13,10 @@ use boss_proto::{
 };
 
 use super::OperationContext;
-use crate::{record::Record, version::ApplyVersion};
+use crate::{
+    record::Record,
+    version::{ApplyVersion, LONG_COMMANDS},
+};
 
 /// Takes over what the leader has set in the status of a successor.
 pub(super) fn set_initial_status(
@@ -61,6 +64,8 @@ pub(super) fn record_update(
                 .filter(|_| hibernation::is_requested(old) != hibernation::is_requested(pod));
             let transition =
                 before.map(|before| (stored.metadata().generation.saturating_add(1), before));
+            let transition = transition
+                .or_else(|| stop_for_reset(old, pod).filter(|_| version >= LONG_COMMANDS));
             if version >= ApplyVersion::WITH_STORAGE_LEDGER {
                 record_progress(old, proposed, transition, pod);
             } else {
@@ -85,6 +90,16 @@ pub(super) fn record_update(
         }
         _ => false,
     }
+}
+
+/// Returns the transition of a pod that has woken earlier, and now stops for a reset. If it still
+/// counted as stopped after a hibernation, it would free the quota that its successor needs.
+fn stop_for_reset(old: &Pod, pod: &Pod) -> Option<(u32, RunState)> {
+    let is_reset = pod.spec.as_ref()?.recovery.as_ref()?.reset;
+    let is_stopping = hibernation::run_state(old) != Some(RunState::Stopped)
+        && hibernation::run_state(pod) == Some(RunState::Stopped);
+    let (generation, _) = hibernation::transition(old).filter(|_| is_reset && is_stopping)?;
+    Some((generation, RunState::Running))
 }
 
 fn record_progress(
