@@ -94,6 +94,14 @@ pub fn mark_automatic(pod: &mut Pod, cause: Cause) {
 /// Returns the cause of the pod's current hibernation, unless its owner has requested it.
 #[must_use]
 pub fn automatic_cause(pod: &Pod) -> Option<Cause> {
+    // The pod that a drain has moved to a full node was created as hibernated.
+    if hibernation::transition(pod).is_none()
+        && hibernation::is_requested(pod)
+        && hibernation::last_move(pod).is_some_and(|last| last.queue_resume)
+        && (hibernation::active_move(pod).is_some() || crate::queue::request(pod).is_some())
+    {
+        return Some(Cause::Eviction);
+    }
     let mark = hibernation::annotation(pod, AUTOMATIC)?;
     let (generation, _) = hibernation::transition(pod)?;
     let uid = &pod.metadata.as_ref()?.uid;

@@ -9,7 +9,10 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::{Client, Sandbox, sandbox::QueueLease};
-use boss_proto::{hibernation::is_hibernated, lifetime, queue, v1};
+use boss_proto::{
+    hibernation::{is_hibernated, last_move},
+    lifetime, queue, v1,
+};
 
 use crate::{containers, hibernation};
 
@@ -91,6 +94,48 @@ async fn a_sandbox_that_is_reset_keeps_its_place_on_a_full_node() {
     Bossctl::of(&cluster).succeed(&["reset", "first"]).await;
     assert!(first.pod().await.is_err(), "the pod was not replaced");
     assert!(queue::request(&waiting.pod().await.unwrap()).is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_that_was_once_hibernated_keeps_its_quota_during_a_reset() {
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    let quota = QUOTA.replace("pods: 1", "requests.cpu: 100m");
+    assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &quota).await.code, 0);
+    let pod = |name| with_requests(counter(name), "100m", "");
+    let first = hibernation::start(&client, pod("first")).await;
+    first.hibernate(None).await.unwrap();
+    first.resume().await.unwrap();
+    let lowered = QUOTA.replace("pods: 1", "requests.cpu: 50m");
+    assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &lowered).await.code, 0);
+    bossctl.succeed(&["reset", "first"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_command_waits_while_a_preempted_sandbox_has_no_room() {
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let Some(cluster) = hibernation::cluster(spec, |_| ()).await else { return };
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    crate::snapshots::apply(&bossctl, &["kind: PriorityClass\nmetadata: {name: high}\nvalue: 10"])
+        .await;
+    let mut pod = whole_node(&client, "victim").await;
+    pod.spec.get_or_insert_default().hibernation.get_or_insert_default().on_preemption = true;
+    let victim = hibernation::start(&client, pod).await;
+    let before = first_reading(&cluster, &victim).await;
+    let mut pod = queued(whole_node(&client, "urgent").await, v1::QueueRequest::default());
+    "high".clone_into(&mut pod.spec.get_or_insert_default().priority_class_name);
+    let urgent = hibernation::start(&client, pod).await;
+    let make_room = async {
+        let has_tried = |pod: &v1::Pod| {
+            wait::holds(last_move(pod).is_some_and(|last| last.phase == "Failed"), "not yet")
+        };
+        cluster.wait_for_pod("victim", "has found no room", has_tried).await;
+        urgent.remove(Some(0)).await.unwrap();
+    };
+    let (reading, ()) = tokio::join!(Box::pin(read(&victim)), Box::pin(make_room));
+    reading.expect("the command is only delayed");
+    hibernation::assert_continues(&victim, &before).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -91,7 +91,18 @@ impl Drain<'_> {
             self.print(format!("pods/{} moved", key.name));
             return Outcome::Left;
         }
-        let sandbox = self.sandbox(pod);
+        let mut sandbox = self.sandbox(pod);
+        // A pod that waits in the queue is disrupted.
+        let eviction = DeleteOptions { dry_run: true, ..DeleteOptions::default() };
+        if !self.request.disable_eviction
+            && self
+                .client
+                .evict(&key, &eviction)
+                .await
+                .is_err_and(|error| error.detail().reason == "DISRUPTION_BUDGET")
+        {
+            sandbox = sandbox.field_manager(inodes::DRAIN_FIELD_MANAGER);
+        }
         let FailedMove { error, reason } = match move_away(&sandbox).await {
             Ok(moved) => {
                 self.print(format!("pods/{} {}", key.name, describe(&moved)));

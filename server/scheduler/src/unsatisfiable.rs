@@ -98,8 +98,12 @@ pub(super) fn deadlock<'a>(
             exceeds_nodes(view, cluster, left_over.as_ref().unwrap_or(last), usage)?
         }
     };
+    let others = match sources.is_empty() {
+        true => "the rest of its group",
+        false => "the rest of its group and the sandboxes that are waiting for forks",
+    };
     Some(format!(
-        "it does not fit beside the rest of its group and the sandboxes that are waiting for forks ({lacking}): request fewer at a time"
+        "it would never fit beside {others} (with them, {lacking}): request fewer at a time"
     ))
 }
 

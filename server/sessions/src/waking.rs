@@ -137,7 +137,7 @@ impl Sessions {
         &'a self,
         key: &'a Key,
         sandbox_uid: &'a str,
-        if_hibernated: IfHibernated,
+        mut if_hibernated: IfHibernated,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let cannot_wake =
@@ -208,14 +208,21 @@ impl Sessions {
                         let last = hibernation::last_move(pod).cloned().unwrap_or_default();
                         let is_result =
                             *earlier_move.get_or_insert_with(|| last.id.clone()) != last.id;
-                        if is_result && last.phase == MovePhase::Failed.as_str() {
-                            return Err(cannot_wake(&format!(
+                        let problem = match is_result && last.phase == MovePhase::Failed.as_str() {
+                            true => Some(format!(
                                 "its node is full, and the move failed: {}",
                                 last.message
-                            )));
-                        }
-                        if let Some(problem) = self.request_wake(key, sandbox_uid).await? {
-                            return Err(cannot_wake(&problem));
+                            )),
+                            false => self.request_wake(key, sandbox_uid).await?,
+                        };
+                        match problem {
+                            None => {}
+                            // A new call waits for room like a reader.
+                            Some(_) if if_hibernated == IfHibernated::Wake && is_evicted(pod) => {
+                                if_hibernated = IfHibernated::Fail;
+                                continue;
+                            }
+                            Some(problem) => return Err(cannot_wake(&problem)),
                         }
                     }
                 }

@@ -1,5 +1,6 @@
 """Tests that E2B's pause, fork and snapshot keep the memory on a node that supports checkpoints."""
 
+import json
 import os
 import subprocess
 import unittest
@@ -32,6 +33,26 @@ class Memory(unittest.TestCase):
         copy = Sandbox.create(box.create_snapshot(mode="filesystem").snapshot_id)
         self.addCleanup(copy.kill)
         self.assertNotIn("7777", copy.commands.run("cat /proc/[0-9]*/cmdline; true").stdout)
+
+    def test_a_sandbox_that_boss_has_hibernated_counts_as_running(self):
+        box = Sandbox.create()
+        self.addCleanup(box.kill)
+
+        def evict():
+            bossctl, pod = os.environ["BOSSCTL"], f"pod/{box.sandbox_id}"
+            metadata = json.loads(subprocess.check_output([bossctl, "get", pod, "-o", "json"]))["metadata"]
+            mark = {"boss.dev/automatic-hibernation": f"Eviction/{metadata['uid']}/{metadata['generation'] + 1}"}
+            patch = {"metadata": {"annotations": mark}, "spec": {"runState": "Hibernated"}}
+            subprocess.check_output([bossctl, "patch", pod, "-p", json.dumps(patch)])
+            subprocess.check_output([bossctl, "wait", pod, "--for=jsonpath={.status.sandboxState}=Hibernated", "--timeout=60s"])
+
+        evict()
+        self.assertEqual(box.get_info().state, e2b.SandboxState.RUNNING)
+        box.set_timeout(900)
+        box.create_snapshot()
+        evict()
+        self.assertTrue(box.pause())
+        self.assertEqual(box.get_info().state, e2b.SandboxState.PAUSED)
 
     def test_a_sandbox_that_pauses_by_itself_frees_its_memory(self):
         for auto_resume in (False, True):

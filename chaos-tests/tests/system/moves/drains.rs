@@ -11,7 +11,10 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::sandbox::{Command, CommandOptions, ForkOptions};
-use boss_proto::v1::{Node, NodeDrain, NodeDrainStatus};
+use boss_proto::{
+    inodes, queue,
+    v1::{Node, NodeDrain, NodeDrainStatus},
+};
 use serde_json::json;
 
 use super::node_of;
@@ -53,7 +56,9 @@ async fn a_drain_outlives_its_client_and_its_leader_and_only_delays_a_command() 
         let status = wait_for_end(&cluster, &source).await;
         assert_eq!(status.phase, "Succeeded", "{status:?}");
         assert_eq!(node_of(&large).await, target);
-        assert!(large.pod().await.unwrap().spec.unwrap().queue.is_some());
+        let queued = large.pod().await.unwrap();
+        assert!(queue::request(&queued).is_some());
+        assert_eq!(inodes::automatic_cause(&queued), Some(inodes::Cause::Eviction));
         filler.delete(Some(0)).await.unwrap();
         shell(&large, "echo > /go").await.unwrap();
     };
@@ -156,4 +161,19 @@ async fn a_drain_succeeds_while_sandboxes_start_and_end() {
     let (output, ()) = tokio::join!(bossctl.succeed(&["drain", "node-1"]), end);
     assert!(output.contains("pods/starting moved to node-2"), "{output}");
     assert_eq!(node_of(&starting).await, "node-2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_queues_no_sandbox_whose_budget_allows_no_disruption() {
+    let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+    let Some(cluster) = cluster(spec, |_| ()).await else { return };
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    start(&client, large_counter(&cluster, "filler").await).await;
+    let large = start(&client, large_counter(&cluster, "large").await).await;
+    let budget =
+        "kind: PodDisruptionBudget\nmetadata: {name: all}\nspec: {minAvailable: 2, selector: {}}";
+    apply(&bossctl, &[budget]).await;
+    let source = node_of(&large).await;
+    let output = bossctl.run(&["drain", &source]).await;
+    assert_eq!((output.code, node_of(&large).await), (6, source), "{output:?}");
 }

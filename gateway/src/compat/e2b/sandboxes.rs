@@ -9,7 +9,7 @@ use boss_client::{
 };
 use boss_compat::pods::{API_LABEL, rfc3339};
 use boss_proto::{
-    annotations,
+    annotations, hibernation, inodes,
     intent::{PodPhase, RunState},
     kind::Kind,
     lifetime::{self, ExpiryAction},
@@ -89,7 +89,15 @@ impl E2bSandbox {
     }
 
     fn run_state(&self) -> RunState {
-        boss_proto::hibernation::lasting_run_state(&self.pod).unwrap_or(RunState::Running)
+        let state = hibernation::lasting_run_state(&self.pod).filter(|_| !self.awaits_room());
+        state.unwrap_or(RunState::Running)
+    }
+
+    /// Whether Boss has hibernated the running sandbox to make room. Its user sees only a delay.
+    pub(super) fn awaits_room(&self) -> bool {
+        inodes::automatic_cause(&self.pod) == Some(inodes::Cause::Eviction)
+            && hibernation::transition(&self.pod)
+                .is_none_or(|(_, before)| before == RunState::Running)
     }
 
     fn state(&self) -> &'static str {

@@ -197,6 +197,10 @@ pub(super) async fn snapshot(call: &RestRequest, id: &str, body: Body) -> Reply 
     let request: Request = body::json(body).await?;
     request.name.as_deref().map_or(Ok(()), check_name)?;
     let found = sandboxes::find(call, id).await?;
+    if found.awaits_room() {
+        // Any use waits until the sandbox runs again, which a snapshot of its memory needs.
+        Box::pin(found.sandbox.files().stat("/")).await?;
+    }
     let env = found.pod.spec.map(|spec| spec.exec_env).unwrap_or_default();
     let names: Vec<String> = request.name.into_iter().collect();
     let published = TemplateMetadata {
