@@ -75,7 +75,8 @@ class Admission(Case):
 
     def test_a_denial_keeps_its_status_and_warnings_reach_the_caller(self) -> None:
         answers: list[Json] = []
-        self.install("validating", self.webhook(lambda _: answers.pop()))
+        # A write is admitted again if a permission or a webhook changes before it is committed.
+        self.install("validating", self.webhook(lambda _: answers[-1]))
         for status, expected in [
             (None, (400, "", f"{DENIED} without explanation")),
             ({"code": 200, "message": "é\n"}, (400, "", f"{DENIED}: é\n")),
@@ -86,7 +87,8 @@ class Admission(Case):
             reply = send("POST", self.maps, named("m"))
             self.assertEqual((reply.code, reply.body.get("reason", ""), reply.body["message"]), expected)
         answers.append({"allowed": True, "warnings": ['say "hi"']})
-        self.assertEqual(send("POST", self.maps, named("m")).headers["Warning"], r'299 - "say \"hi\""')
+        reply = send("POST", self.maps, named("m"))
+        self.assertEqual((reply.code, reply.headers["Warning"]), (201, r'299 - "say \"hi\""'), reply.body)
 
     def test_the_failure_policy_decides_about_every_failed_call(self) -> None:
         failures = {
