@@ -33,6 +33,10 @@ async fn pods_are_placed_by_pull_bandwidth_snapshot_location_and_profile() {
 }
 
 mod long {
+    use std::time::Duration;
+
+    use boss_base::clock::{Clock, SystemClock};
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
@@ -43,10 +47,17 @@ mod long {
         let popular = test.push("popular:1", "popular").await;
         let rare = test.push("rare:1", "rare").await;
         // The counting begins up to a second after the annotation, so the first pods may be missed.
-        for image in [&popular, &rare, &popular, &popular, &popular] {
+        let counted_from = SystemClock.monotonic() + Duration::from_secs(2);
+        let run = async |image| {
             test.apply(&pod_with_volume("brief", image, "IfNotPresent", "")).await;
             assert_eq!(node_of(&test, "brief").await, "node-1");
             test.succeed("delete pod brief").await;
+        };
+        while SystemClock.monotonic() < counted_from {
+            run(&popular).await;
+        }
+        for image in [&rare, &popular, &popular] {
+            run(image).await;
         }
         test.succeed("uncordon node-2").await;
         test.wait_for_image("node-2", "/popular", true).await;
