@@ -248,7 +248,7 @@ async fn hibernation_frees_memory_for_a_preemptor(cluster: &Cluster) {
     let urgent = Sandbox::create(&client, pod).await.unwrap();
     cluster.wait_for_phase("urgent", "Running").await;
     assert!(hibernation::is_hibernated(&victim.pod().await.unwrap()));
-    assert_fails(&bossctl, "exec victim -- true", "its node is full").await;
+    assert_fails(&bossctl, "resume victim", "its node is full").await;
     urgent.remove(Some(0)).await.unwrap();
     assert_continues(&victim, &first).await;
 }
