@@ -213,9 +213,10 @@ pub(crate) fn forget(engine: &Engine, container: &Container) {
     }
 }
 
-/// Keeps the mounts of a running container synchronized in the background.
-pub(crate) fn follow(engine: &Engine, container: &Container) {
-    drop(request(engine, container, Changes::Reported));
+/// Keeps the mounts of a running container synchronized in the background. Returns whether this
+/// process is the one that synchronizes them.
+pub(crate) fn follow(engine: &Engine, container: &Container) -> bool {
+    request(engine, container, Changes::Reported).is_some()
 }
 
 /// Returns when both sides have the changes that were made before this call.

@@ -27,7 +27,10 @@ use boss_client::Sandbox;
 use boss_proto::{start_failure::StartFailureKind, v1};
 use http::request::Parts;
 
-pub(crate) use self::{attach::wait_for_output, list::summary, remove::resume_auto_removal};
+pub(crate) use self::{
+    attach::wait_for_output, lifecycle::start_if_restored, list::summary,
+    remove::resume_auto_removal,
+};
 use crate::{
     container::{Container, Status},
     engine::Engine,

@@ -2,7 +2,6 @@
 //! leader's clock.
 
 use boss_proto::{
-    annotations::DOCKER_CONTAINER,
     bind_mounts,
     hibernation::Location,
     intent::RunState,
@@ -175,14 +174,13 @@ fn would_lose_bind_mounts(stored: &Pod, pod: &Pod) -> bool {
     else {
         return false;
     };
-    let is_restore = snapshots::is_restoring(pod)
+    // The pod under admission has no UID yet, which `snapshots::is_restoring` would compare.
+    let uid = stored.metadata.as_ref().map(|metadata| &metadata.uid);
+    let is_restore = metadata.annotations.get(snapshots::RESTORING) == uid
         || spec.containers != before.containers
         || spec.recovery.iter().any(|recovery| !recovery.storage_snapshot.is_empty())
         || metadata.annotations.contains_key(ROLLBACK);
-    spec.volumes.iter().any(|volume| volume.name == bind_mounts::VOLUME)
-        && metadata.annotations.contains_key(DOCKER_CONTAINER)
-        && !metadata.labels.contains_key(snapshots::FORKED_FROM)
-        && !is_restore
+    bind_mounts::are_synchronized(pod) && !is_restore
 }
 
 /// Validates `expiry`, `idle`, `hibernation`, `moveRequest` and `recovery` in a pod or a template.

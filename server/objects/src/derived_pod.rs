@@ -74,6 +74,7 @@ pub fn derive(source: &Pod, derivation: Derivation) -> Pod {
     for key in annotations::SYSTEM.into_iter().chain([
         annotations::AWAITS_ATTACH,
         annotations::STOP_SIGNAL,
+        boss_proto::bind_mounts::AWAITS_COPY,
         boss_trace::ANNOTATION,
         RESTORING,
         PREVIOUS_NODE,

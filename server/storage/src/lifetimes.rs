@@ -12,7 +12,7 @@ use std::{
 use boss_base::clock::Clock;
 use boss_proto::{
     annotations::E2B_SANDBOX,
-    hibernation,
+    bind_mounts, hibernation,
     ids::Uid,
     intent::{PodPhase, RunState},
     key::Key,
@@ -216,8 +216,13 @@ impl Lifetimes {
             self.report_rejection(old, &reason, now_ms);
             return None;
         }
-        let admitted =
-            self.admission.create(view, plan::successor(old.pod()?, cause, now_ms).into());
+        let mut successor = plan::successor(old.pod()?, cause, now_ms);
+        if bind_mounts::are_synchronized(&successor) && !restores_volumes(view, old.pod()?, cause) {
+            successor.spec.get_or_insert_default().run_state = RunState::Stopped.to_string();
+            let annotations = &mut successor.metadata.get_or_insert_default().annotations;
+            annotations.insert(bind_mounts::AWAITS_COPY.to_owned(), "true".to_owned());
+        }
+        let admitted = self.admission.create(view, successor.into());
         Some(self.unless_refused(old, admitted, now_ms)?.replace_if_unchanged(old))
     }
 
@@ -389,6 +394,15 @@ fn unusable_snapshot<'r>(view: &View, record: &'r Record) -> Option<&'r str> {
             .and_then(|snapshot| PodSnapshot::from_object(&snapshot.object))
             .is_none_or(|snapshot| !Phase::of(snapshot).is_usable())
     })
+}
+
+/// Whether the successor of `old` gets its `emptyDir` volumes from a checkpoint or a StorageSnapshot.
+fn restores_volumes(view: &View, old: &Pod, cause: &str) -> bool {
+    if snapshots::is_restoring(old) {
+        derived_pod::restores_memory(old, |key| Some(&*view.get(key)?.object))
+    } else {
+        [plan::RESTORE, plan::RECOVERY].contains(&cause)
+    }
 }
 
 /// Whether an expiry hibernates the pod instead of suspending it. In E2B, a paused sandbox holds no memory.

@@ -21,7 +21,7 @@ use super::{
     watcher::Watcher,
 };
 use crate::{
-    container::Container,
+    container::{Container, Status},
     engine::Engine,
     error::{Error, Result},
 };
@@ -78,8 +78,20 @@ pub(super) async fn run(
     let connect = async || {
         let sandbox = container.scheduled_sandbox(engine).await?;
         let annotations = sandbox.pod().await?.metadata.unwrap_or_default().annotations;
-        let has_events = annotations.get(PROVIDER).is_some_and(|name| name == "container");
-        Ok::<_, Error>((files_of(&sandbox).await?, has_events))
+        let provider = annotations.get(PROVIDER).map_or("", String::as_str);
+        match files_of(&sandbox).await {
+            Ok(files) => Ok((files, provider == "container")),
+            Err(sandbox::Error::NotRunning(_))
+                if container.status() == Status::Created
+                    && !["container", "microvm"].contains(&provider) =>
+            {
+                Err(Error::unsupported(
+                    format_args!("a synchronized bind mount with the provider {provider}"),
+                    "use a named volume, or `bossctl serve --class microvm`",
+                ))
+            }
+            Err(error) => Err(error.into()),
+        }
     };
     let (files, has_events) = loop {
         match connect().await {

@@ -1,12 +1,13 @@
 //! Starts, stops, signals and pauses containers.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
 use boss_client::sandbox::{Error as SandboxError, NotStarted, StartOptions, StopOptions};
+use boss_proto::bind_mounts::awaits_copy;
 use http::StatusCode;
 
 use super::{config, remove, session::Session, to_completion};
@@ -22,6 +23,8 @@ use crate::{
 
 /// How long to wait for the stop after a failed start. A pod without a node never reports it.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay between attempts to start a restored container.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SIGKILL: u32 = 9;
 const SIGRTMIN: u32 = 34;
 const SIGRTMAX: u32 = 64;
@@ -69,6 +72,37 @@ async fn run(engine: Engine, container: Container, stop: Option<StopOptions>) ->
         }),
     )
     .await
+}
+
+/// Starts a restored container in the background, if it waits for the copy of its bind mounts.
+pub(crate) fn start_if_restored(engine: &Engine, container: &Container) {
+    let is_waiting = |now: &Container| now.status() == Status::Created && awaits_copy(&now.pod);
+    if !is_waiting(container) || !binds::follow(engine, container) {
+        return;
+    }
+    let (owner, container) = (Arc::clone(engine), container.clone());
+    engine.spawn("restored container", async move {
+        let session = owner.containers.sessions.get(&container.id);
+        let start = async || {
+            let _starting = session.starting.lock().await;
+            let now = Container::find(&owner, &container.id).await?;
+            if is_waiting(&now) {
+                now.scheduled_sandbox(&owner).await?;
+                start_pod(&owner, &now, &session).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        let mut reported = None;
+        while let Err(error) = start().await {
+            if !binds::are_available(&owner, &container) {
+                return;
+            }
+            if reported.replace(error.clone()).as_ref() != Some(&error) {
+                owner.warn_about(&container, format_args!("cannot start after a restore: {error}"));
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    });
 }
 
 async fn start_pod(engine: &Engine, container: &Container, session: &Session) -> Result<()> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{extract::State, response::Response};
-use boss_proto::v1;
+use boss_proto::{hibernation, lifetime, snapshots, v1};
 use http::StatusCode;
 use serde_json::json;
 
@@ -145,7 +145,9 @@ pub(super) fn remove_after_exit(engine: &Engine, container: Container) {
 async fn auto_remove(engine: &Engine, container: &Container) -> Result<()> {
     let sandbox = container.sandbox(engine);
     let session = engine.containers.sessions.get(&container.id);
-    let has_exited = |pod: &v1::Pod| Some(Status::of(pod)).filter(|status| !status.is_running());
+    let has_exited = |pod: &v1::Pod| {
+        Some(Status::of(pod)).filter(|status| !status.is_running() && !is_between_pods(pod))
+    };
     loop {
         let pod = Box::new(sandbox.pod().await?);
         if sandbox.watch_until(&pod, has_exited).await? == Status::Exited {
@@ -158,11 +160,18 @@ async fn auto_remove(engine: &Engine, container: &Container) -> Result<()> {
     }
 }
 
+/// Whether a restore or a reset is replacing the container's pod, which is not an exit.
+fn is_between_pods(pod: &v1::Pod) -> bool {
+    let is_successor = hibernation::annotation(pod, lifetime::REPLACES).is_some();
+    snapshots::is_restoring(pod) || (is_successor && Status::of(pod) == Status::Created)
+}
+
 /// Takes over the `AutoRemove` containers that an earlier `bossctl serve` has started. Attached
 /// ones are left to their TTL or their user, because another process may still be relaying their output.
 pub(crate) async fn resume_auto_removal(engine: Engine) {
     for container in Container::list(&engine).await.unwrap_or_default() {
-        if container.status() != Status::Created && container.config["AttachStdout"] != true {
+        let has_started = container.status() != Status::Created || is_between_pods(&container.pod);
+        if has_started && container.config["AttachStdout"] != true {
             remove_after_exit(&engine, container);
         }
     }

@@ -11,6 +11,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use crate::{
     binds,
     container::{Container, Status, last_exit},
+    containers,
     engine::Engine,
     events, ports,
 };
@@ -84,6 +85,8 @@ impl Observer {
             } else if container.status().is_running() {
                 ports::restore(&self.engine, &container);
                 binds::follow(&self.engine, &container);
+            } else {
+                containers::start_if_restored(&self.engine, &container);
             }
             self.containers.insert(container.id.clone(), container);
         }
@@ -102,6 +105,10 @@ impl Observer {
         let started = running_since(now);
         if started.is_some() && started != before.as_ref().and_then(running_since) {
             binds::follow(&self.engine, now);
+        }
+        let uid = |container: &Container| Some(container.pod.metadata.as_ref()?.uid.clone());
+        if before.as_ref().and_then(uid) != uid(now) {
+            containers::start_if_restored(&self.engine, now);
         }
         self.report(now, move |engine, now| report_changes(engine, before.as_ref(), now));
     }

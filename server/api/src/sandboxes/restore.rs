@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use boss_proto::{
+    bind_mounts,
     intent::PodPhase,
     kind::Kind,
     lifetime,
@@ -45,9 +46,12 @@ impl SandboxCall<'_> {
         let replaced = self.wait_for(&self.key, timeout, |view| self.successor(view, &old_uid));
         let response = replaced.await?.ok_or_else(|| {
             let seconds = timeout.as_secs();
-            Error::Precondition(format!(
-                "the restore is still pending after {seconds} s: see the pod's events"
-            ))
+            let hint = if self.pod().is_ok_and(|pod| bind_mounts::awaits_copy(&pod)) {
+                "run the `bossctl serve` that has created the container, which copies its bind mounts"
+            } else {
+                "see the pod's events"
+            };
+            Error::Precondition(format!("the restore is still pending after {seconds} s: {hint}"))
         })?;
         Ok((response, warnings))
     }
@@ -127,6 +131,10 @@ impl SandboxCall<'_> {
         let replaced = record.metadata().annotations.get(lifetime::REPLACES);
         if replaced.is_none_or(|uid| uid != old_uid) && !lifetime::has_uid(pod, &self.uid) {
             return Err(self.not_found());
+        }
+        // Clients would take a stopped pod for one that does not start.
+        if bind_mounts::awaits_copy(pod) {
+            return Ok(None);
         }
         Ok(Some(RestoreSandboxResponse { pod: Some(pod.clone()), revision: view.revision().0 }))
     }

@@ -1,5 +1,7 @@
 //! Tests that an interrupted or failed synchronization loses no file.
 
+use boss_chaos_tests::{cluster::Cluster, vms};
+use bossctl_bootstrap::dev::shell_image;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::*;
@@ -152,6 +154,85 @@ fn a_container_keeps_its_mounts_in_a_restore_and_refuses_a_reset() {
         assert_eq!(exec(docker, "echo result >/w/output; cat /w/source").await, "new");
         assert_eq!(read(dir.join("output")), "result\n");
     });
+}
+
+#[test]
+fn the_program_of_a_restored_container_starts_only_when_its_mounts_are_copied() {
+    test(async |docker, dir| {
+        fs::write(dir.join("source"), "first").unwrap();
+        let mount = format!("{}:/w", dir.display());
+        let script = "cat /w/source >/seen; exec sleep 600";
+        let run = ["run", "-d", "--name=box", "--stop-timeout=0", "-v", &mount, IMAGE];
+        docker.cli.succeed(&[&run[..], &["sh", "-c", script]].concat()).await;
+        let bossctl = Bossctl::of(&docker.cluster);
+        bossctl.succeed(&["snapshot", "create", "box", "saved"]).await;
+        let restore = ["snapshot", "restore", "box", "saved"];
+        // The program has read its file once it sleeps.
+        let seen = "until busybox pidof sleep >/dev/null; do :; done; cat /seen";
+
+        fs::write(dir.join("source"), "second").unwrap();
+        bossctl.succeed(&restore).await;
+        assert_eq!(exec(docker, seen).await, "second");
+
+        docker.serve.kill();
+        fs::write(dir.join("source"), "third").unwrap();
+        let pods = docker.cluster.client(1).api::<boss_proto::v1::Pod>("default");
+        let uid = async || Some(pods.get("box").await.ok()?.metadata?.uid);
+        let old = uid().await;
+        let return_later = async {
+            let is_replaced = async || wait::holds(uid().await != old, "the same pod");
+            docker.cluster.wait("the pod is replaced", is_replaced).await;
+            docker.serve.restart().await;
+        };
+        tokio::join!(bossctl.succeed(&restore), return_later);
+        assert_eq!(exec(docker, seen).await, "third");
+
+        docker.run("stop box").await;
+        docker.serve.restart().await;
+        assert_eq!(docker.run("inspect -f {{.State.Status}} box").await, "exited");
+    });
+}
+
+#[test]
+fn a_restore_does_not_remove_a_container_that_has_auto_remove() {
+    test(async |docker, dir| {
+        let bossctl = Bossctl::of(&docker.cluster);
+        for (snapshot, mount) in [("plain", "/w".into()), ("bind", format!("{}:/w", dir.display()))]
+        {
+            let options = format!("--rm --name box --stop-timeout 0 -v {mount}");
+            docker.run(&format!("run -d {options} {IMAGE} sleep 600")).await;
+            bossctl.succeed(&["snapshot", "create", "box", snapshot]).await;
+            bossctl.succeed(&["snapshot", "restore", "box", snapshot]).await;
+            assert_eq!(exec(docker, "echo -n running").await, "running");
+            docker.run("stop box").await;
+            let is_removed = async || wait::holds(docker.run("ps -aq").await.is_empty(), "listed");
+            docker.cluster.wait("the container is removed", is_removed).await;
+        }
+    });
+}
+
+#[test]
+fn gvisor_refuses_a_synchronized_mount_and_names_the_alternatives() {
+    if std::process::Command::new("runsc").arg("--version").output().is_err() {
+        return boss_base::skip::missing("runsc is not installed");
+    }
+    if !Docker::is_installed() || !requirements::are_met(&[]) {
+        return;
+    }
+    let scenario = async || {
+        let placement = Placement::Isolated(Isolation::default());
+        let mut cluster = Cluster::prepare(Spec { servers: 1, placement, ..Spec::default() });
+        cluster.configure_nodes("[providers.runsc]");
+        shell_image::preload(cluster.layout()).unwrap();
+        cluster.isolate_machines(placement).await;
+        let docker = Docker::on(cluster.bring_up().await).await;
+        vms::wait_for_provider(&docker.cluster, "runsc", |provider| provider.healthy).await;
+        let dir = prepare(&docker).await;
+        let run = format!("run --rm --runtime gvisor -v {}:/w {IMAGE} true", dir.display());
+        let refused = docker.fail(&run).await;
+        assert!(refused.contains("runsc") && refused.contains("named volume"), "{refused}");
+    };
+    net::in_new_namespaces(async || Box::pin(scenario()).await).unwrap();
 }
 
 #[test]
