@@ -332,12 +332,14 @@ impl<'a> Mirror<'a> {
         local: &Tree,
         remote: &Tree,
     ) -> Result<(), Failure> {
-        for path in with(actions, Action::Conflict) {
-            let sides = (local[path].clone(), remote[path].clone());
-            if matches!(&sides, (Entry::File(here), Entry::File(there)) if here.size == there.size)
-                && let Some(Some(hash)) = self.tolerate(path, self.common_hash(path).await)?
-            {
-                self.record(path, Some((sides.0, sides.1.with_hash(hash))));
+        let conflicts = with(actions, Action::Conflict).cloned().collect();
+        for (path, hash) in self.common_hashes(conflicts, local, remote).await {
+            let path = &path;
+            if let Some(Some(hash)) = self.tolerate(path, hash)? {
+                self.record(
+                    path,
+                    Some((local[path].clone(), remote[path].clone().with_hash(hash))),
+                );
                 continue;
             }
             if self.bind.is_file {

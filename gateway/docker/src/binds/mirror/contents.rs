@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use super::{
     super::{
         Failure,
+        hash::Hasher,
         plan::{Base, Entry, Tree, Version, below},
         remote::Remote,
     },
@@ -166,9 +167,31 @@ impl Mirror<'_> {
         Ok((old, self.remote.read(path, &mut tokio::io::sink()).await?))
     }
 
-    /// Returns the hash of a file if both sides have the same contents.
-    pub(super) async fn common_hash(&self, path: &str) -> Result<Option<u64>, Failure> {
-        let hash = self.remote.read(path, &mut tokio::io::sink()).await?;
+    /// Returns each path with its hash, if both sides have the same contents. After an interrupted
+    /// upload, these are all files that have arrived.
+    pub(super) async fn common_hashes(
+        &self,
+        paths: Vec<String>,
+        local: &Tree,
+        remote: &Tree,
+    ) -> Vec<(String, Result<Option<u64>, Failure>)> {
+        let compare = |path: String| async move {
+            let hash = match (&local[&path], &remote[&path]) {
+                (Entry::File(here), Entry::File(there)) if here.size == there.size => {
+                    self.common_hash(&path, there.size).await
+                }
+                _ => Ok(None),
+            };
+            (path, hash)
+        };
+        stream::iter(paths).map(compare).buffered(CONCURRENT_READS).collect().await
+    }
+
+    async fn common_hash(&self, path: &str, size: u64) -> Result<Option<u64>, Failure> {
+        let hash = match size {
+            0 => Hasher::new().finish(),
+            _ => self.remote.read(path, &mut tokio::io::sink()).await?,
+        };
         Ok((self.local_hash(path).await? == hash).then_some(hash))
     }
 
