@@ -15,7 +15,8 @@ pub const VOLUME: &str = "synchronized-mounts";
 pub const FILE_EXTENSION: &str = "file";
 
 /// The annotation of a replacement pod whose volume is empty. The pod is created stopped, and
-/// `bossctl serve` starts it after the copy, so that its program never finds empty mounts.
+/// `bossctl serve` starts it after the copy, so that its program never finds empty mounts. A stop
+/// removes the annotation, which cancels that start.
 pub const AWAITS_COPY: &str = "boss.dev/awaits-bind-mounts";
 
 /// Whether `bossctl serve` synchronizes the pod's volume. That of a fork is only a copy.

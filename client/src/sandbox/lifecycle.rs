@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use boss_proto::{
     annotations,
+    bind_mounts::{AWAITS_COPY, awaits_copy},
     intent::{PodPhase, RunState},
     lifetime::{self, Suspension, sandbox_uid},
     limits::GRACE_PERIOD_SECONDS_MAX,
@@ -75,7 +76,7 @@ impl Sandbox {
         Box::pin(async move {
             let has_stopped = |pod: &v1::Pod| is_stopped(pod) || PodPhase::of(pod).is_terminal();
             let pod = self.pod().await?;
-            if has_stopped(&pod) {
+            if has_stopped(&pod) && !awaits_copy(&pod) {
                 return Ok(());
             }
             check_admitted(&pod)?;
@@ -100,15 +101,29 @@ impl Sandbox {
 
     /// Starts a pod that is stopped or has exited, and waits until its command has started. Returns whether it had to be started.
     pub async fn start(&self, options: StartOptions) -> Result<bool, Error> {
+        let pod = Box::new(self.pod().await?);
+        if awaits_copy(&pod) {
+            let reason =
+                "its bind mounts are not copied yet: run the `bossctl serve` that has created it";
+            return Err(Error::NotRestartable(reason.to_owned()));
+        }
+        self.start_pod(pod, options).await
+    }
+
+    /// Like [`Sandbox::start`], for the process that has just copied the pod's synchronized bind mounts.
+    pub async fn start_after_copy(&self, options: StartOptions) -> Result<bool, Error> {
+        self.start_pod(Box::new(self.pod().await?), options).await
+    }
+
+    async fn start_pod(&self, pod: Box<v1::Pod>, options: StartOptions) -> Result<bool, Error> {
         Box::pin(async move {
-            let pod = self.pod().await?;
             let has_exited = PodPhase::of(&pod).is_terminal();
             if has_exited {
                 self.prepare_restart(&pod).await?;
             } else if pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Running)) {
                 check_admitted(&pod)?;
             }
-            let admitted = Box::pin(self.resume_in_turn(pod.clone())).await?;
+            let admitted = Box::pin(self.resume_in_turn((*pod).clone())).await?;
             let starting = self
                 .patch(
                     &admitted,
@@ -315,6 +330,7 @@ fn run_state_patch(state: RunState, stop: StopOptions, start: StartOptions) -> V
             annotations::GRACE: stop.grace_seconds.map(|grace| grace.to_string()),
             annotations::STOP_SIGNAL: stop.signal.map(|number| number.to_string()),
             annotations::AWAITS_ATTACH: awaits_attach,
+            AWAITS_COPY: null,
         } },
         "spec": { "runState": state.as_str() },
     })

@@ -84,10 +84,16 @@ pub(crate) fn start_if_restored(engine: &Engine, container: &Container) {
     engine.spawn("restored container", async move {
         let session = owner.containers.sessions.get(&container.id);
         let start = async || {
+            // The long copy comes first, so that a stop during it prevents the start.
+            let copied = async {
+                container.scheduled_sandbox(&owner).await?;
+                binds::flush(&owner, &container, Changes::Reported).await
+            };
+            let copied = copied.await;
             let _starting = session.starting.lock().await;
             let now = Container::find(&owner, &container.id).await?;
             if is_waiting(&now) {
-                now.scheduled_sandbox(&owner).await?;
+                copied?;
                 start_pod(&owner, &now, &session).await?;
             }
             Ok::<_, Error>(())
@@ -125,7 +131,7 @@ async fn start_pod(engine: &Engine, container: &Container, session: &Session) ->
         sandbox.stop_with(KILL).await?;
     }
     let options = StartOptions { awaits_attach: !session.attached.is_closed() };
-    let mut result = sandbox.start(options).await;
+    let mut result = sandbox.start_after_copy(options).await;
     // The first start pulls the image if the node lacks it, which has no time limit.
     if matches!(result, Err(SandboxError::TimedOut(_))) && container.status() == Status::Created {
         result = sandbox.wait_started().await.map(|_| true);
@@ -150,6 +156,13 @@ pub(super) async fn stop(
     params: Params,
 ) -> Result<Response> {
     let options = stop_options(&container, &params)?;
+    if awaits_copy(&container.pod) {
+        let session = engine.containers.sessions.get(&container.id);
+        let _starting = session.starting.lock().await;
+        container.sandbox(&engine).stop_with(options).await?;
+        ports::release(&engine, &container);
+        return Ok(response::no_content());
+    }
     if !container.status().is_running() {
         return Ok(StatusCode::NOT_MODIFIED.into_response());
     }

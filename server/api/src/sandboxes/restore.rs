@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use boss_proto::{
     bind_mounts,
-    intent::PodPhase,
+    intent::{PodPhase, RunState},
     kind::Kind,
     lifetime,
     object::Resource,
@@ -135,6 +135,11 @@ impl SandboxCall<'_> {
         // Clients would take a stopped pod for one that does not start.
         if bind_mounts::awaits_copy(pod) {
             return Ok(None);
+        }
+        let is_stopped = pod.spec.iter().any(|spec| RunState::of(spec) == Ok(RunState::Stopped));
+        if is_stopped && bind_mounts::are_synchronized(pod) {
+            let problem = "the pod was stopped during the restore: start it with `docker start`";
+            return Err(Error::Precondition(problem.to_owned()));
         }
         Ok(Some(RestoreSandboxResponse { pod: Some(pod.clone()), revision: view.revision().0 }))
     }

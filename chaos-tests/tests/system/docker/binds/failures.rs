@@ -1,6 +1,7 @@
 //! Tests that an interrupted or failed synchronization loses no file.
 
 use boss_chaos_tests::{cluster::Cluster, vms};
+use boss_proto::bind_mounts::awaits_copy;
 use bossctl_bootstrap::dev::shell_image;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
@@ -190,6 +191,41 @@ fn the_program_of_a_restored_container_starts_only_when_its_mounts_are_copied() 
         docker.run("stop box").await;
         docker.serve.restart().await;
         assert_eq!(docker.run("inspect -f {{.State.Status}} box").await, "exited");
+    });
+}
+
+#[test]
+fn a_restored_container_that_waits_for_its_mounts_can_be_stopped_but_not_started_without_them() {
+    test(async |docker, dir| {
+        let source = dir.join("source");
+        fs::create_dir(&source).unwrap();
+        fs::write(source.join("file"), "contents").unwrap();
+        let options = format!("--name box --stop-timeout 0 -v {}:/w", source.display());
+        docker.run(&format!("run -d {options} {IMAGE} sleep 600")).await;
+        let bossctl = Bossctl::of(&docker.cluster);
+        bossctl.succeed(&["snapshot", "create", "box", "saved"]).await;
+        let pods = docker.cluster.client(1).api::<boss_proto::v1::Pod>("default");
+        let awaits_copy = async || pods.get("box").await.is_ok_and(|pod| awaits_copy(&pod));
+
+        // The copy fails for as long as its source is missing.
+        docker.serve.kill();
+        fs::rename(&source, dir.join("away")).unwrap();
+        let interrupt = async {
+            let is_waiting = async || wait::holds(awaits_copy().await, "another pod");
+            docker.cluster.wait("the pod waits for its mounts", is_waiting).await;
+            let start = bossctl.run(&["start", "box"]).await;
+            assert!(start.code != 0 && start.stderr.contains("bossctl serve"), "{start:?}");
+            docker.serve.restart().await;
+            docker.run("stop box").await;
+            assert!(!awaits_copy().await);
+        };
+        let (restore, ()) =
+            tokio::join!(bossctl.run(&["snapshot", "restore", "box", "saved"]), interrupt);
+        assert!(restore.code != 0 && restore.stderr.contains("was stopped"), "{restore:?}");
+
+        fs::rename(dir.join("away"), &source).unwrap();
+        docker.run("start box").await;
+        assert_eq!(exec(docker, "cat /w/file").await, "contents");
     });
 }
 
