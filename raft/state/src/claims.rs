@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use boss_proto::{
     claims::RETAIN,
+    hibernation,
     ids::NodeName,
     intent::PodPhase,
     key::Key,
     kind::Kind,
     object::Resource,
     references,
-    v1::{PersistentVolumeClaim, StorageClass},
+    v1::{PersistentVolumeClaim, Pod, StorageClass},
 };
 
 use super::{
-    feasible::claims::{Claim, ClaimAvailability},
+    feasible::claims::{Claim, ClaimAvailability, only_copy},
     record::Record,
     registry::Registry,
     version::{ApplyVersion, RECLAIM_POLICIES, STORED_CLAIM_PROTECTION},
@@ -46,7 +47,7 @@ impl Registry {
             let holder = holder.map(|other| other.key.name.clone());
             // Before this version, the annotation of a move had no effect.
             let has_moves = self.apply_version() >= ApplyVersion::WITH_HIBERNATION;
-            let waking = pod.pod().filter(|_| self.apply_version() >= STORED_CLAIM_PROTECTION);
+            let waking = pod.pod().filter(|_| self.can_protect_claim(record));
             ClaimAvailability::compute(
                 record.claim(),
                 waking,
@@ -73,6 +74,33 @@ impl Registry {
                         && pod.spec.as_ref().is_some_and(references_claim)
                 })
         })
+    }
+
+    /// Whether a deleted claim has to stay for a pod, which runs with it or is in the bucket.
+    #[must_use]
+    pub fn is_claim_needed(&self, claim: &Record) -> bool {
+        let is_user = |pod: &Pod| {
+            hibernation::restored_from(pod)?;
+            Some(references::claims(pod.spec.as_ref()?).contains(&*claim.key.name))
+        };
+        let is_stored_user = |record: &Arc<Record>| {
+            record.is_pod_matching(|pod| pod.uses_hibernation && !pod.phase.is_terminal())
+                && record.inspect_pod(is_user) == Some(true)
+        };
+        self.can_protect_claim(claim)
+            && (self.pods_using(claim).next().is_some()
+                || self.list(Kind::Pod, Some(&claim.key.namespace)).any(is_stored_user))
+    }
+
+    /// Whether the finalizer can keep a deleted claim for its pods. A claim whose node is gone has
+    /// no files to keep, and must make way for the one that replaces it.
+    fn can_protect_claim(&self, claim: &Record) -> bool {
+        let version = self.apply_version();
+        let is_stored = claim.claim().and_then(only_copy).is_some();
+        let is_on_node = (claim.assigned_node())
+            .is_some_and(|node| self.get(&Key::cluster(Kind::Node, node.as_str())).is_some());
+        (is_stored && version >= STORED_CLAIM_PROTECTION)
+            || (is_on_node && version >= ApplyVersion::WITH_USED_CLAIM_PROTECTION)
     }
 
     /// The default StorageClass; of several, the newest.

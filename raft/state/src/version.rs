@@ -140,6 +140,10 @@ const DRAINS: ApplyVersion = ApplyVersion(21);
 /// that has woken keeps its quota during a reset.
 pub(super) const LONG_COMMANDS: ApplyVersion = ApplyVersion(22);
 
+/// Since this version every deleted claim that is in use gets a finalizer. A claim that pods share
+/// stays on its node, which does not know the pods in the bucket.
+const USED_CLAIM_PROTECTION: ApplyVersion = ApplyVersion(23);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -148,7 +152,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = LONG_COMMANDS;
+    pub const NEWEST: Self = USED_CLAIM_PROTECTION;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -181,6 +185,8 @@ impl ApplyVersion {
     pub const WITH_BUILD_CAUSES: Self = BUILD_CAUSES;
     /// The first version with `spec.drain` of nodes, and `status.lastMove.queueResume` of pods.
     pub const WITH_DRAINS: Self = DRAINS;
+    /// The first version in which a pod in the bucket keeps a deleted claim that is on a node.
+    pub const WITH_USED_CLAIM_PROTECTION: Self = USED_CLAIM_PROTECTION;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 

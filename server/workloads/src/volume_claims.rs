@@ -3,12 +3,10 @@
 
 use boss_proto::{
     claims::{PROTECTION_FINALIZER, RETAIN},
-    hibernation,
     key::Key,
     kind::Kind,
     object::Resource,
-    references,
-    v1::{PersistentVolumeClaim, Pod},
+    v1::PersistentVolumeClaim,
 };
 use boss_raft_state::{Event, EventKind, View, feasible::claims::only_copy};
 use boss_server_objects::moves::FOR_POD;
@@ -18,7 +16,7 @@ use super::{
     reconciler::Workload,
 };
 
-/// How often a deleted claim is checked while a pod in the bucket uses it. Pods are not watched.
+/// How often a deleted claim is checked while a pod uses it. Pods are not watched.
 const POLL_INTERVAL_MS: u64 = 2_000;
 
 /// The PersistentVolumeClaim controller.
@@ -36,12 +34,11 @@ impl Workload for VolumeClaims {
         };
         let mut changed = claim.clone();
         let finalizers = &mut changed.metadata.get_or_insert_default().finalizers;
-        // The node of a claim's files protects them without the finalizer.
         if input.record.is_terminating()
             && finalizers.iter().any(|finalizer| finalizer == PROTECTION_FINALIZER)
         {
             finalizers.retain(|finalizer| finalizer != PROTECTION_FINALIZER);
-            if only_copy(claim).is_some() && has_stored_user(input.view, &input.record.key) {
+            if input.view.is_claim_needed(input.record) {
                 plan.requeue_at_ms = Some(input.now_ms + POLL_INTERVAL_MS);
             } else if let Some(retain) = retain_snapshot(input.view, claim) {
                 plan.add(retain);
@@ -81,18 +78,6 @@ impl Workload for VolumeClaims {
         });
         Some(claims.map(|claim| claim.key.clone()).collect())
     }
-}
-
-/// Whether a pod that has left its node with its files uses the claim.
-fn has_stored_user(view: &View, claim: &Key) -> bool {
-    let is_user = |pod: &Pod| {
-        hibernation::restored_from(pod)?;
-        Some(references::claims(pod.spec.as_ref()?).contains(&*claim.name))
-    };
-    view.list(Kind::Pod, Some(&claim.namespace)).any(|record| {
-        record.is_pod_matching(|pod| pod.uses_hibernation && !pod.phase.is_terminal())
-            && record.inspect_pod(is_user) == Some(true)
-    })
 }
 
 /// With the policy Retain, detaches the only copy of the claim from its pod, so that it outlives both.

@@ -112,6 +112,40 @@ async fn a_deleted_claim_stays_for_its_pod_in_the_bucket_and_then_follows_its_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_claim_that_pods_share_stays_for_the_one_in_the_bucket() {
+    let Some(bucket) = Bucket::start().await else { return };
+    let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
+    let Some(cluster) = cluster(spec, |cluster| bucket.configure(cluster, "")).await else {
+        return;
+    };
+    let bossctl = Bossctl::of(&cluster);
+    let run = async |line: &str| bossctl.succeed(&line.split(' ').collect::<Vec<_>>()).await;
+    let (store, store_other) =
+        ("suspend --hibernate --bucket agent", "suspend --hibernate --bucket other");
+    let (delete, delete_other) = ("delete pvc agent --no-wait", "rm -f other");
+    for lines in [
+        &[store, delete_other, delete][..],
+        &[delete, store, delete_other],
+        // The claim leaves its node with the second pod, and returns with it.
+        &[store, store_other, delete, "resume other", delete_other],
+    ] {
+        let mut pod = with_claim(&cluster, counter("agent")).await;
+        let agent = start(&cluster.client(1), pod.clone()).await;
+        "other".clone_into(&mut pod.metadata.get_or_insert_default().name);
+        start(&cluster.client(1), pod).await;
+        shell(&agent, "echo kept > /data/file").await.unwrap();
+        for line in lines {
+            run(line).await;
+        }
+        assert_eq!(shell(&agent, "cat /data/file").await.unwrap(), "kept\n", "{lines:?}");
+        assert!(run("get pvc").await.contains("Terminating"), "{lines:?}");
+        run("rm -f agent").await;
+        let is_gone = async || wait::holds(run("get pvc -o name").await.is_empty(), "it exists");
+        cluster.wait("the claim is removed", is_gone).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_takes_the_snapshot_that_it_started_from_into_the_bucket() {
     let Some(bucket) = Bucket::start().await else { return };
     let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };

@@ -115,7 +115,7 @@ fn check_absence_proof(context: &OperationContext<'_>, stored: &Arc<Record>) -> 
 fn mark_for_deletion(context: &OperationContext<'_>, delete: &Delete, object: &mut v1::Object) {
     let is_pod = context.key.kind == Kind::Pod;
     let finalizer = propagation_finalizer(context.registry, delete, object);
-    protect_stored_claim(context.registry, object);
+    protect_claim(context, object);
     if let Some(metadata) = object.metadata_mut() {
         if let Some(finalizer) = finalizer {
             // The latest propagation policy replaces an earlier one.
@@ -151,16 +151,21 @@ fn mark_for_deletion(context: &OperationContext<'_>, delete: &Delete, object: &m
     }
 }
 
-/// No node holds back the deletion of an unbound claim, so the claim's controller has to, if a
-/// snapshot has its files.
-fn protect_stored_claim(registry: &Registry, object: &mut v1::Object) {
+/// A node holds back the deletion only of its own claims, and only for its own pods. The claim's
+/// controller has to do that if a snapshot has the files, and for pods in the bucket.
+fn protect_claim(context: &OperationContext<'_>, object: &mut v1::Object) {
     let Some(Body::PersistentVolumeClaim(claim)) = object.body.as_mut() else { return };
+    let registry = context.registry;
+    let is_needed = || {
+        registry.apply_version() >= ApplyVersion::WITH_USED_CLAIM_PROTECTION
+            && registry.get(&context.key).is_some_and(|record| registry.is_claim_needed(record))
+    };
     let is_stored = registry.apply_version() >= STORED_CLAIM_PROTECTION
         && only_copy(claim).is_some()
         && claim.status.iter().all(|status| status.node_name.is_empty());
     let metadata = claim.metadata.get_or_insert_default();
-    if is_stored
-        && metadata.deletion_timestamp.is_none()
+    if metadata.deletion_timestamp.is_none()
+        && (is_stored || is_needed())
         && !metadata.finalizers.iter().any(|name| name == PROTECTION_FINALIZER)
     {
         metadata.finalizers.push(PROTECTION_FINALIZER.to_owned());

@@ -89,7 +89,7 @@ impl ClaimAvailability {
         {
             let is_protected = metadata.finalizers.iter().any(|name| name == PROTECTION_FINALIZER);
             let is_waking = pod.and_then(hibernation::restored_from).is_some();
-            if !is_protected || !is_waking || only_copy(claim).is_none() {
+            if !is_protected || !is_waking {
                 return Self::Terminating;
             }
         }

@@ -1,7 +1,7 @@
 //! Tests that a claim is bound once, with its first pod, and is deleted only after its last pod.
 
 use boss_proto::{
-    claims::{MOVE_TO, RESTORE_ON_NODE, RestoreReason, rebind},
+    claims::{MOVE_TO, PROTECTION_FINALIZER, RESTORE_ON_NODE, RestoreReason, rebind},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -126,10 +126,32 @@ fn a_claim_is_deleted_only_after_its_pods_and_its_files() {
         confirm_removed(&mut cluster, &key("a")),
         Outcome::Deleted { gone: true, .. }
     ));
+    assert!(!cluster.state.is_claim_needed(&marked));
+    let mut released = marked.claim().unwrap().clone();
+    released.metadata.get_or_insert_default().finalizers.clear();
+    cluster.must_write(servers(), update(released.into_object()));
     assert!(matches!(
         confirm_removed(&mut cluster, &claim_key()),
         Outcome::Deleted { gone: true, .. }
     ));
+}
+
+#[test]
+fn a_deleted_claim_gets_the_finalizer_only_if_it_is_in_use_and_only_in_newer_versions() {
+    let finalizers = |version, is_used: bool| {
+        let mut cluster =
+            with_pods(Cluster::with_version(version, Limits::default()), "ReadWriteOnce");
+        let mut pod = cluster.must_write(servers(), bind("a", "n1")).pod().unwrap().clone();
+        if !is_used {
+            pod.status.as_mut().unwrap().phase = "Succeeded".to_owned();
+            cluster.must_write(agent(), update_status(pod.into_object()));
+        }
+        cluster.must_write(admin(), delete(&claim_key())).metadata().finalizers.clone()
+    };
+    let version = ApplyVersion::WITH_USED_CLAIM_PROTECTION;
+    assert_eq!(finalizers(version, true), [PROTECTION_FINALIZER]);
+    assert!(finalizers(version, false).is_empty());
+    assert!(finalizers(ApplyVersion::from_number(version.number() - 1), true).is_empty());
 }
 
 #[test]
