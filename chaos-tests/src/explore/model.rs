@@ -45,7 +45,8 @@ pub(super) struct Model {
     pub(super) is_bucket_throttled: bool,
     pub(super) has_lost_node: bool,
     pub(super) was_restored: bool,
-    pub(super) was_image_replaced: bool,
+    /// The versions of the image that were imported after the first.
+    pub(super) image_versions: Vec<usize>,
     /// The objects of the last backup of the cluster.
     pub(super) backup: Option<Versions>,
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use boss_proto::v1;
 
-use super::{Done, Operation, kills, limits, volumes};
+use super::{Done, Operation, delete, kills, limits, volumes};
 use crate::explore::{
     checks, compare,
     fault::{Fault, Guarantee},
@@ -76,7 +76,13 @@ async fn restore(world: &mut World, step: Step) -> Done {
         if saved.claims.get(&key) == Some(&version) || current_claims.contains(&key) {
             claim.scheduled.iter_mut().for_each(|files| files.clear());
             world.model.claims.insert(key, claim);
-        } else if !node.is_empty() && !claim.files.is_empty() {
+            continue;
+        }
+        // An unchanged sandbox may share the claim, and would hold back its deletion.
+        for slot in world.model.users_of(&key) {
+            delete::remove(world, slot).await?;
+        }
+        if !node.is_empty() && !claim.files.is_empty() {
             checks::eventually(async || check_advice(world, &key, node).await).await?;
             if world.get::<v1::PersistentVolumeClaim>(key.0, &key.1).await.is_some() {
                 world.must(key.0, &format!("delete pvc {}", key.1)).await?;

@@ -18,7 +18,7 @@ pub(super) const OPERATIONS: &[Operation] =
 
 /// The operator imports the image again, so it must still be the one that the sandboxes run on.
 fn applies(model: &Model, slot: usize) -> bool {
-    let is_undisturbed = !model.was_image_replaced && !model.is_bucket_throttled;
+    let is_undisturbed = model.image_versions.is_empty() && !model.is_bucket_throttled;
     is_undisturbed && model.sandboxes.get(&slot).is_some_and(is_in_bucket)
 }
 

@@ -1,5 +1,7 @@
 //! Imports another image under the name that sandboxes use, and prunes the unused ones.
 
+use std::iter;
+
 use super::{Done, Operation};
 use crate::explore::{step::Step, surroundings::image, world::World};
 
@@ -10,12 +12,25 @@ pub(super) const OPERATIONS: &[Operation] = &[
 
 async fn replace(world: &mut World, step: Step) -> Done {
     let version = world.commands.len();
-    world.note("give the image in probe.tar another label");
+    import(world, version).await?;
+    world.model.image_versions.push(version);
+    if step.flip(0) { prune(world, step).await } else { Ok(()) }
+}
+
+/// Imports every version again after the loss of a disk. The bucket has no imported images, so a
+/// sandbox there may have lost the only copy of its own.
+pub(super) async fn import_all_versions(world: &mut World) -> Done {
+    for version in iter::once(0).chain(world.model.image_versions.clone()) {
+        import(world, version).await?;
+    }
+    Ok(())
+}
+
+async fn import(world: &mut World, version: usize) -> Done {
+    world.note(format!("give the image in probe.tar the label version={version}"));
     image::write(&world.bossctl.home().join("probe.tar"), version)
         .expect("the run directory is writable");
-    world.must("", "image import probe.tar").await?;
-    world.model.was_image_replaced = true;
-    if step.flip(0) { prune(world, step).await } else { Ok(()) }
+    world.must("", "image import probe.tar").await.map(drop)
 }
 
 async fn prune(world: &mut World, _: Step) -> Done {

@@ -2,7 +2,7 @@
 
 use boss_proto::v1;
 
-use super::{Done, Operation, delete, kills, limits, moves, volumes};
+use super::{Done, Operation, delete, images, kills, limits, moves, volumes};
 use crate::explore::{
     checks, compare,
     fault::{Fault, Guarantee},
@@ -59,7 +59,7 @@ async fn lose_node(world: &mut World, step: Step) -> Done {
     }
     boot(world, index).await;
     kills::wait_for_agents(world).await?;
-    world.must("", "image import probe.tar").await?;
+    images::import_all_versions(world).await?;
     for (slot, warnings) in slots.into_iter().zip(earlier) {
         let sandbox = &world.model.sandboxes[&slot];
         if sandbox.state == State::Running && sandbox.claim.is_none() && sandbox.base.is_none() {

@@ -4,16 +4,21 @@ use std::collections::BTreeMap;
 
 use boss_proto::v1;
 
-use super::{Done, Operation};
+use super::{Done, Operation, hibernation, limits};
 use crate::explore::{
     checks,
-    model::{Claim, Files, Key, Model, tenant},
+    model::{Claim, Files, Key, Model, State, tenant},
     step::Step,
     world::{World, meta},
 };
 
 pub(super) const OPERATIONS: &[Operation] = &[
     operation!("delete-claim", |model, slot| model.unused_claim(slot).is_some(), delete).weight(6),
+    operation!(
+        "delete-claim-in-use",
+        |model, slot| model.is_in(slot, &[State::Hibernated]) && model.claim_of(slot).is_some(),
+        delete_in_use
+    ),
     operation!(
         "restore-from-trash",
         |model, slot| restorable(model, slot, &model.trash),
@@ -39,6 +44,19 @@ fn restorable<T>(model: &Model, slot: usize, copies: &BTreeMap<Key, T>) -> bool 
 
 async fn delete(world: &mut World, step: Step) -> Done {
     let key = world.model.unused_claim(step.slot).expect("the operation applies");
+    delete_claim(world, &key).await
+}
+
+/// The sandbox must still wake with the claim's files, and the claim must go with its last user.
+async fn delete_in_use(world: &mut World, step: Step) -> Done {
+    limits::lift(world, step).await?;
+    let key = world.model.claim_of(step.slot).expect("the operation applies");
+    world.must(key.0, &format!("delete pvc {} --no-wait", key.1)).await?;
+    hibernation::wake(world, step).await?;
+    checks::verify(world, step.slot).await?;
+    for slot in world.model.users_of(&key) {
+        super::delete::remove(world, slot).await?;
+    }
     delete_claim(world, &key).await
 }
 
