@@ -34,7 +34,7 @@ pub(crate) async fn with_claim(cluster: &Cluster, mut pod: v1::Pod) -> v1::Pod {
     let claim_name = pod.metadata.clone().unwrap().name;
     let claim = format!(
         "kind: PersistentVolumeClaim\nmetadata: {{name: {claim_name}}}\n\
-         spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 10Mi}}}}}}"
+         spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 20Mi}}}}}}"
     );
     apply(&Bossctl::of(cluster), &[&claim]).await;
     let spec = pod.spec.get_or_insert_default();

@@ -10,7 +10,7 @@ use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec, WAIT_TIMEOUT},
     criu,
-    moves::{configure_criu, wait_for_hibernation},
+    moves::{configure_criu, counter, wait_for_hibernation},
     process::{Exit, Process},
     requirements,
     snapshots::{shell, sleeper},
@@ -160,6 +160,27 @@ async fn of_simultaneous_hibernations_on_two_nodes_exactly_those_within_the_quot
     let [error] = &errors[..] else { panic!("{errors:?}") };
     assert!(error.to_string().contains("exceeds the quota checkpoints.storage"), "{error}");
     wait_for_quota(&cluster, "checkpoints.storage", 20..23).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_copy_of_a_claim_that_has_just_moved_away_makes_room() {
+    if !requirements::is_root() {
+        return;
+    }
+    let (cluster, disk) = prepare(2, 400);
+    let cluster = cluster.bring_up().await;
+    let disk = disk;
+    let pod = crate::moves::with_claim(&cluster, counter("box")).await;
+    run(&cluster, "cordon node-2").await;
+    let pod = crate::hibernation::start(&cluster.client(1), pod).await;
+    run(&cluster, "uncordon node-2").await;
+    shell(&pod, "busybox head -c 15000000 /dev/urandom > /data/file").await.unwrap();
+    run(&cluster, "stop box").await;
+    // Above the threshold of disk pressure, one move fits, but not beside a copy of the claim.
+    disk.leave_free(45 * MIB);
+    for _ in 0..7 {
+        run(&cluster, "move box").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -128,6 +128,7 @@ impl PodVolumes {
             ),
             events: Arc::default(),
             restoring: Arc::default(),
+            terminating: Arc::default(),
         };
         let volumes =
             Self(Arc::new(PodVolumesState { settings, tokens, claims, pods: Mutex::default() }));

@@ -64,6 +64,8 @@ pub struct NodeClaims {
     pub events: Arc<OnceLock<Events>>,
     /// The claims for which a task is restoring the files.
     pub(super) restoring: Arc<Mutex<BTreeSet<Uid>>>,
+    /// Locked while its claims are released.
+    pub(super) terminating: Arc<tokio::sync::Mutex<Terminating>>,
 }
 
 /// An error about a claim or its volume.
@@ -177,13 +179,15 @@ impl NodeClaims {
 
     async fn watch_claims(&self) {
         let mut watch = self.client.watch(self.query());
-        let mut terminating = Terminating::new();
+        let mut is_waiting = false;
         let mut backoff = BACKOFF_INITIAL;
         loop {
             tokio::select! {
                 item = watch.next() => match item {
                     Ok(item) => {
+                        let mut terminating = Terminating::new();
                         self.handle_item(item, &mut terminating).await;
+                        self.terminating.lock().await.extend(terminating);
                         backoff = BACKOFF_INITIAL;
                     }
                     // Older servers do not support claims.
@@ -192,20 +196,27 @@ impl NodeClaims {
                         tokio::time::sleep(BACKOFF_MAX).await;
                     }
                 },
-                () = tokio::time::sleep(backoff), if !terminating.is_empty() => {
+                () = tokio::time::sleep(backoff), if is_waiting => {
                     backoff = (backoff * 2).min(BACKOFF_MAX);
                 }
             }
-            for (uid, key) in terminating.clone() {
-                match self.release(&uid, &key).await {
-                    Ok(true) => drop(terminating.remove(&uid)),
-                    Ok(false) => {}
-                    Err(error) => {
-                        tracing::warn!(claim = %key, %error, "cannot release the claim's files; retrying")
-                    }
+            is_waiting = !self.release_terminating().await;
+        }
+    }
+
+    /// Releases the files of deleted and moved claims, and returns whether none is left.
+    async fn release_terminating(&self) -> bool {
+        let mut terminating = self.terminating.lock().await;
+        for (uid, key) in terminating.clone() {
+            match self.release(&uid, &key).await {
+                Ok(true) => drop(terminating.remove(&uid)),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(claim = %key, %error, "cannot release the claim's files; retrying")
                 }
             }
         }
+        terminating.is_empty()
     }
 
     async fn handle_item(&self, item: Item, terminating: &mut Terminating) {

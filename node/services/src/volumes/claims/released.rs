@@ -29,6 +29,8 @@ const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How long a write that needs room waits for one purge, which must ask the servers.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long it waits for the release of claims. Without servers, caches must still make room soon.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Claims = BTreeMap<Uid, PersistentVolumeClaim>;
 
@@ -172,7 +174,7 @@ impl NodeClaims {
 }
 
 impl Store for NodeClaims {
-    fn items(&self, _: Scope) -> BoxFuture<'_, Vec<Item>> {
+    fn items(&self, scope: Scope) -> BoxFuture<'_, Vec<Item>> {
         let item = |entry: Entry| {
             let Record { namespace, namespace_uid, released_at, .. } = entry.record.clone();
             let owner = Owner { name: namespace, uid: namespace_uid };
@@ -192,6 +194,11 @@ impl Store for NodeClaims {
             Item::new(owner, DataKind::Trash, paths).removable(released_s, purge)
         };
         Box::pin(async move {
+            // A claim that has just moved away would reach the trash only with the next poll.
+            if scope == Scope::Removable {
+                let release = Box::pin(self.release_terminating());
+                let _ = tokio::time::timeout(RELEASE_TIMEOUT, release).await;
+            }
             let entries = self.with_store(ClaimStore::entries).await.unwrap_or_default();
             entries.into_iter().map(item).collect()
         })
