@@ -144,6 +144,9 @@ pub(super) const LONG_COMMANDS: ApplyVersion = ApplyVersion(22);
 /// stays on its node, which does not know the pods in the bucket.
 const USED_CLAIM_PROTECTION: ApplyVersion = ApplyVersion(23);
 
+/// Since this version a queued pod stays in the queue when it is stored in the bucket.
+pub(super) const QUEUED_UPLOADS: ApplyVersion = USED_CLAIM_PROTECTION;
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

@@ -1,4 +1,4 @@
-//! Maintains `spec.queue`. No pod has it before apply version 16, so this needs no version check.
+//! Maintains `spec.queue`. No pod has it before apply version 16, so only later rules check the version.
 
 use boss_proto::{
     hibernation,
@@ -13,6 +13,7 @@ use crate::{
     outcome::{Outcome, Rejection},
     quota::{QuotaForecast, QuotaResource},
     record::Record,
+    version::QUEUED_UPLOADS,
 };
 
 /// The queued and finished pods at which a namespace without the quota `count/pods` can queue no more.
@@ -22,6 +23,7 @@ const QUEUED_PODS_MAX: u128 = 50_000;
 pub(super) fn enqueue(context: &OperationContext<'_>, object: &mut Object) -> DecideResult<()> {
     let Some(Body::Pod(pod)) = &mut object.body else { return Ok(()) };
     let Some(request) = pod.spec.as_mut().and_then(|spec| spec.queue.as_mut()) else {
+        inherit_resume(context, pod);
         return Ok(());
     };
     check_length(context)?;
@@ -31,6 +33,17 @@ pub(super) fn enqueue(context: &OperationContext<'_>, object: &mut Object) -> De
     QuotaForecast::with_only(context.registry, &[])
         .check_object(&context.key.namespace, object)
         .map_err(Outcome::Rejected)
+}
+
+/// A pod that leaves its node for the bucket keeps its request to resume, and so its position.
+fn inherit_resume(context: &OperationContext<'_>, pod: &mut Pod) {
+    let is_upload = context.registry.apply_version() >= QUEUED_UPLOADS
+        && hibernation::is_in_bucket(pod)
+        && hibernation::last_move(pod).is_some_and(|progress| progress.target_node.is_empty());
+    let old = context.stored.filter(|_| is_upload).and_then(|stored| stored.pod());
+    if let Some(request) = old.and_then(queue::request).filter(|request| request.resume) {
+        pod.spec.get_or_insert_default().queue = Some(request.clone());
+    }
 }
 
 fn check_length(context: &OperationContext<'_>) -> DecideResult<()> {

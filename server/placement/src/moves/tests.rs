@@ -4,8 +4,8 @@ use boss_base::clock::Clock;
 use boss_proto::{
     hibernation::{self, MOVE_REQUEST},
     ids::{NodeName, Uid},
-    lifetime,
-    v1::{Pod, StorageSnapshot, StorageSnapshotStatus},
+    lifetime, queue,
+    v1::{Pod, QueueRequest, StorageSnapshot, StorageSnapshotStatus},
 };
 use boss_raft_state::{Outcome, feasible::is_halted};
 use boss_server_controller::Write;
@@ -226,4 +226,21 @@ fn a_pod_that_the_target_cannot_restore_returns_to_the_source() {
     report(&mut cluster, "Running", "");
     settle(&mut cluster);
     assert_eq!(summary(&cluster), "a Running Failed RestoreFailed");
+}
+
+#[test]
+fn a_queued_resume_stays_when_the_pod_leaves_for_the_bucket() {
+    let mut cluster = pod_changed_by(|pod| {
+        let spec = pod.spec.as_mut().unwrap();
+        spec.run_state = "Hibernated".to_owned();
+        spec.hibernation.get_or_insert_default().location = "Bucket".to_owned();
+    });
+    let request = QueueRequest { resume: true, timeout_seconds: 60, ..QueueRequest::default() };
+    cluster.edit::<Pod>("p", |pod| pod.spec.as_mut().unwrap().queue = Some(request.clone()));
+    let queued = queue::request(&cluster.get::<Pod>("p")).cloned();
+    assert!(queued.is_some());
+    transfer(&mut cluster);
+    let stored = cluster.get::<Pod>("p");
+    assert!(hibernation::is_in_bucket(&stored));
+    assert_eq!(queue::request(&stored), queued.as_ref());
 }
