@@ -1,9 +1,9 @@
 //! Deletes sandboxes, by a command or by their expiry, and the Secret that they refer to.
 
-use boss_proto::v1;
+use boss_proto::{inodes, v1};
 use serde_json::json;
 
-use super::{Done, Operation};
+use super::{Done, Operation, hibernation, limits};
 use crate::explore::{
     checks,
     fault::Guarantee,
@@ -54,6 +54,12 @@ pub(super) async fn remove(world: &mut World, slot: usize) -> Done {
 }
 
 async fn expire(world: &mut World, step: Step) -> Done {
+    // A pause that Boss has chosen postpones the expiry, so the owner ends it first.
+    let cause = world.pod(step.slot).await.as_ref().and_then(inodes::automatic_cause);
+    if cause == Some(inodes::Cause::Eviction) {
+        limits::lift(world, step).await?;
+        hibernation::wake(world, step).await?;
+    }
     world.must(tenant(step.slot), &format!("extend --exact {} 2s", world.name(step.slot))).await?;
     wait_until_gone(world, step.slot).await
 }
