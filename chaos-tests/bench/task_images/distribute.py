@@ -22,6 +22,7 @@ from measure import (
     IMPORT,
     REGISTRY,
     SUBNET,
+    TAINT,
     Cluster,
     Host,
     image,
@@ -90,8 +91,8 @@ def link_megabytes(link: str, direction: str) -> float:
 
 def measure_nodes(boss: Cluster, count: int) -> None:
     nodes = [boss.add_node() for _ in range(count)]
-    for node in nodes:
-        run(*boss.client, "uncordon", node.name)
+    for node in nodes[:-1]:
+        run(*boss.client, "taint", node.name, f"{TAINT}-")
 
     def sent() -> list[float]:
         return [link_megabytes("hub", "tx"), link_megabytes(boss.first.name, "rx"), sum(link_megabytes(node.name, "rx") for node in nodes)]

@@ -17,6 +17,7 @@ from pathlib import Path
 
 SUBNET = "198.18.0"
 REGISTRY = f"{SUBNET}.1:5000"
+TAINT = "replaced"
 IMPORT = ["python3", "-c", "import numpy"]
 TEST = ["python3", "-m", "unittest", "test_task"]
 # tar does not read the files if the archive is /dev/null.
@@ -122,7 +123,8 @@ class Cluster:
         run(*cluster, "up", directory, "--restart")
 
     def add_node(self) -> Host:
-        run(*self.client, "cordon", self.newest.name)
+        # A cordoned node would send its indexes to the new one, during the measurement.
+        run(*self.client, "taint", self.newest.name, f"{TAINT}=true:NoSchedule")
         self.newest = Host(self.stack)
         token = self.newest.directory / "token"
         run(*self.client, "token", "create", "--node", "--out", token)
