@@ -53,7 +53,7 @@ impl Sources {
         let fetched = fetched?;
         let mut values = match start {
             Start::New => env::resolve(pod, &spec.container, &fetched)?,
-            Start::Wake => env::resolve_remaining(pod, &spec.container, &fetched),
+            Start::Wake | Start::Files => env::resolve_remaining(pod, &spec.container, &fetched),
         };
         let contents = match &spec.workload {
             Workload::Process => {
@@ -91,7 +91,7 @@ impl Sources {
         if !contents.is_empty() {
             self.volumes.adopt(pod, lock);
         }
-        let mounts = self.volumes.materialize(pod, contents, spec, &mut values).await?;
+        let mounts = self.volumes.materialize(pod, contents, spec, &mut values, start).await?;
         if let Workload::Container(container) = &mut spec.workload {
             container.mounts = mounts;
             container.pull_credentials.clone_from(&secrets.credentials);

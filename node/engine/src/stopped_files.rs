@@ -216,7 +216,8 @@ impl Task {
     async fn spec_of(&self, id: &SandboxId) -> Result<Spec, Error> {
         let Self { pod, sources, runtime, cancel, .. } = self;
         let mut spec = Spec { id: id.clone(), ..self.spec.clone() };
-        let read = cancel.run_until_cancelled(Box::pin(sources.read(pod, &spec, Start::New))).await;
+        let reading = Box::pin(sources.read(pod, &spec, Start::Files));
+        let read = cancel.run_until_cancelled(reading).await;
         let inputs = read.ok_or_else(interrupted)?.map_err(failed)?;
         sources.raise_format(pod, runtime.description().name()).map_err(failed)?;
         sources.materialize(pod, &self.serial, inputs, &mut spec).await.map_err(failed)?;

@@ -28,6 +28,9 @@ pub enum Start {
     /// Its saved processes continue. Like a running container, it does without the sources of its
     /// variables, its credentials and its service account.
     Wake,
+    /// Nothing runs, and only its files are accessed. It also does without the volumes whose
+    /// Secret or ConfigMap is missing.
+    Files,
 }
 
 /// A reference to a Secret or ConfigMap, or to one of its keys.

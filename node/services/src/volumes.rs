@@ -199,6 +199,7 @@ impl PodVolumes {
         contents: Contents,
         spec: &'a Spec,
         values: &'a mut Values,
+        start: Start,
     ) -> BoxFuture<'a, Result<Vec<Mount>, ConfigError>> {
         Box::pin(async move {
             if contents.is_empty() {
@@ -209,6 +210,12 @@ impl PodVolumes {
             let container =
                 pod.spec.as_ref().and_then(|pod_spec| find_container(pod_spec, &spec.container));
             let mut mounts = match container {
+                Some(container) if start == Start::Files => {
+                    let mut container = container.clone();
+                    let exists = |name: &str| prepared.iter().any(|volume| volume.name == name);
+                    container.volume_mounts.retain(|mount| exists(&mount.name));
+                    mounts::for_container(&container, &prepared, &variables)?
+                }
                 Some(container) => mounts::for_container(container, &prepared, &variables)?,
                 None => Vec::new(),
             };

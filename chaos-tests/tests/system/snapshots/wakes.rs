@@ -46,6 +46,28 @@ spec:
     env:
     - {name: PASSWORD, valueFrom: {secretKeyRef: {name: database, key: password}}}
     - {name: URL, value: 'db://$(PASSWORD)'}";
+const STOPPED: &str = "kind: Pod
+metadata: {name: stopped}
+spec:
+  terminationGracePeriodSeconds: 0
+  serviceAccountName: stopped
+  network:
+    mode: nat
+    credentials: [{env: KEY, secretKeyRef: {name: stopped, key: key}, hosts: [api.test]}]
+    proxy: {url: 'socks5://proxy.test:1080', secretName: stopped}
+  volumes:
+  - {name: secret, secret: {secretName: stopped, items: [{key: key, path: key}]}}
+  - {name: settings, projected: {sources: [{configMap: {name: stopped}}]}}
+  containers:
+  - name: main
+    image: localhost/shell
+    imagePullPolicy: Never
+    command: [sleep, '600']
+    envFrom: [{configMapRef: {name: stopped}}]
+    env: [{name: PASSWORD, valueFrom: {secretKeyRef: {name: stopped, key: password}}}]
+    volumeMounts:
+    - {name: secret, mountPath: /secret}
+    - {name: settings, mountPath: /color, subPath: COLOR}";
 const EXPANDING: &str = "kind: Pod
 metadata: {name: expanding}
 spec:
@@ -84,6 +106,7 @@ fn a_sandbox_continues_with_what_it_had() {
         let Some(cluster) = cluster(spec, |_| ()).await else { return };
         tokio::join!(
             Box::pin(a_wake_and_a_move_need_no_deleted_source(&cluster)),
+            Box::pin(the_files_of_a_stopped_sandbox_need_no_deleted_source(&cluster)),
             Box::pin(a_snapshot_has_the_expanded_variables_but_no_secret(&cluster)),
             Box::pin(resolved_addresses_stay_allowed(&cluster)),
         );
@@ -113,6 +136,32 @@ async fn a_wake_and_a_move_need_no_deleted_source(cluster: &Cluster) {
     run(cluster, "delete secret files").await;
     assert_fails(&bossctl, "move mounting", "was deleted").await;
     assert_eq!(shell(&sandbox, "cat /files/a").await.unwrap(), "b");
+}
+
+async fn the_files_of_a_stopped_sandbox_need_no_deleted_source(cluster: &Cluster) {
+    let bossctl = Bossctl::of(cluster);
+    let sources = [
+        "kind: Secret\nmetadata: {name: stopped}\nstringData: {key: k, username: u, password: p}",
+        "kind: ConfigMap\nmetadata: {name: stopped}\ndata: {COLOR: blue}",
+        "kind: ServiceAccount\nmetadata: {name: stopped}",
+    ];
+    apply(&bossctl, &[&sources[..], &[STOPPED]].concat()).await;
+    let sandbox = ready(cluster, "stopped").await;
+    shell(&sandbox, "echo kept > /result").await.unwrap();
+    sandbox.stop(Some(0)).await.unwrap();
+    sandbox.move_to(None).await.unwrap();
+    for kind in ["secret", "configmap", "serviceaccount"] {
+        run(cluster, &format!("delete {kind} stopped")).await;
+    }
+    assert_eq!(sandbox.read_file("/result", 16).await.unwrap(), b"kept\n");
+    sandbox.write_file("/added", b"added\n").await.unwrap();
+    run(cluster, "snapshot create stopped stopped").await;
+
+    apply(&bossctl, &sources).await;
+    run(cluster, "start stopped").await;
+    let sandbox = ready(cluster, "stopped").await;
+    let output = shell(&sandbox, "cat /result /added /secret/key /color; echo $PASSWORD");
+    assert_eq!(output.await.unwrap(), "kept\nadded\nkbluep\n");
 }
 
 async fn a_snapshot_has_the_expanded_variables_but_no_secret(cluster: &Cluster) {

@@ -44,10 +44,16 @@ pub(super) fn resolve_all(
     start: Start,
 ) -> Result<Vec<(String, Content)>, ConfigError> {
     let Some(spec) = &sources.pod.spec else { return Ok(Vec::new()) };
-    let is_needed = |volume: &&Volume| {
-        start == Start::New
-            || boss_proto::hibernation::is_mounted_after_wake(spec, &volume.name)
-            || sources.volume(volume).is_ok()
+    let is_needed = |volume: &&Volume| match start {
+        Start::New => true,
+        Start::Wake => {
+            boss_proto::hibernation::is_mounted_after_wake(spec, &volume.name)
+                || sources.volume(volume).is_ok()
+        }
+        Start::Files => !matches!(
+            sources.volume(volume),
+            Err(ConfigError::NoObject { .. } | ConfigError::NoKey { .. })
+        ),
     };
     let volumes = spec.volumes.iter().filter(is_needed);
     let resolve = |volume: &Volume| {

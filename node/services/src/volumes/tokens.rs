@@ -40,8 +40,8 @@ impl Tokens {
         Self { client, clock, cache: Mutex::default() }
     }
 
-    /// Like [`Self::get`]. A pod that wakes gets an empty token if its service account was deleted,
-    /// which has also invalidated the token that it had.
+    /// Like [`Self::get`]. A pod that starts no program gets an empty token if its service account
+    /// was deleted, which has also invalidated the token that it had.
     pub(super) async fn get_for(
         &self,
         start: Start,
@@ -50,7 +50,7 @@ impl Tokens {
     ) -> Result<String, ConfigError> {
         match self.get(pod, projection).await {
             Err(ConfigError::NoToken { source, .. })
-                if start == Start::Wake
+                if start != Start::New
                     && matches!(
                         source.downcast_ref::<ClientError>(),
                         Some(ClientError::NotFound(_))
