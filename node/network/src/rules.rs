@@ -22,6 +22,8 @@ use super::{
     services::overlay_link,
 };
 
+/// The priority `dstnat`, whose name older versions of nft accept only in the hook `prerouting`.
+pub(super) const DSTNAT: i32 = -100;
 /// The verdict that records a connection for the pod's event, and rejects it.
 const REFUSE: &str = "goto refuse";
 /// All pods share the receive buffer of the DNS server's socket, so one pod must not fill it.
@@ -234,11 +236,11 @@ impl Rules {
             "ip daddr 127.0.0.0/8 accept".to_owned(),
         ];
         prerouting.extend(self.host_port_rules());
-        chain(text, "arriving", "type nat hook prerouting priority dstnat", &prerouting);
+        dnat_chain(text, "arriving", "prerouting", DSTNAT, &prerouting);
         // Pods on the host network send their DNS queries through the output chain.
         let output: Vec<String> =
             std::iter::once(dns_redirect).chain(self.host_port_rules()).collect();
-        chain(text, "of_node", "type nat hook output priority -100", &output);
+        dnat_chain(text, "of_node", "output", DSTNAT, &output);
         // Do not masquerade traffic to pods of other nodes, which must see the pod's own address.
         let except_other_pods = |family| {
             let others = self.other_pod_cidrs(family);
@@ -426,6 +428,10 @@ format!("ct mark {REVOKED_MARK} iifname != \"lo\" goto rejection"),
                 self.policies.keys().map(|group| format!("{group} : goto group_{group}")).collect();
             rules.push(format!("iifgroup vmap {{ {} }}", groups.join(", ")));
         }
+        // Only a packet that has missed the map during a rewrite matches these; see `dnat_chain`.
+        rules.extend(
+            self.policies.keys().map(|group| format!("iifgroup {group} goto group_{group}")),
+        );
         rules.push(REFUSE.to_owned());
         chain(text, "from_pod", "", &rules);
     }
@@ -581,6 +587,25 @@ fn server_rules(condition: &str, servers: &BTreeSet<SocketAddr>, verdict: &str) 
 
 fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// Writes a chain of DNAT rules, which a packet passes twice unless it is translated.
+///
+/// The kernel may empty a rule's anonymous map while a packet still traverses the old rules, so a
+/// lookup can miss during a rewrite. The second base chain then has the new rules. Sets without
+/// values are not affected.
+pub(super) fn dnat_chain(
+    text: &mut String,
+    name: &str,
+    hook: &str,
+    priority: i32,
+    rules: &[String],
+) {
+    chain(text, name, "", rules);
+    for (pass, priority) in [("first", priority), ("second", priority + 1)] {
+        let hook = format!("type nat hook {hook} priority {priority}");
+        chain(text, &format!("{name}_{pass}"), &hook, &[format!("goto {name}")]);
+    }
 }
 
 /// Writes a chain. One without a hook is only reached by jumps from other chains.

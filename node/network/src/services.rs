@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write,
     net::Ipv4Addr,
     sync::Arc,
 };
@@ -13,7 +12,11 @@ use boss_proto::{
     v1::{Endpoint, Service, ServicePort, ServiceSpec},
 };
 
-use super::{addresses::Range, conntrack::Targets, rules::chain};
+use super::{
+    addresses::Range,
+    conntrack::Targets,
+    rules::{DSTNAT, chain, dnat_chain, removal_script},
+};
 
 /// The minimum number of hash slots for assigning clients to pods under session affinity.
 const SLOTS_MIN: usize = 256;
@@ -83,13 +86,14 @@ impl ServiceRules {
     /// translate.
     pub(super) fn text(&self) -> String {
         let name = table(&self.name);
-        let mut text = format!("table inet {name} {{\n}}\ndelete table inet {name}\n");
         let frontends: Vec<Frontend> =
             self.services.iter().flat_map(|service| self.frontends(service)).collect();
         if frontends.is_empty() {
-            return text;
+            return removal_script(&name);
         }
-        let _ = writeln!(text, "table inet {name} {{");
+        // Unlike a deletion, a flush keeps the hooks, which a packet may be about to pass.
+        let mut text =
+            format!("table inet {name} {{\n}}\nflush table inet {name}\ntable inet {name} {{\n");
         let mut addresses = Vec::new();
         let mut node_ports = Vec::new();
         for (index, frontend) in frontends.iter().enumerate() {
@@ -180,9 +184,9 @@ impl ServiceRules {
         });
         let from_pods = to_address.iter().map(|rule| format!("iifname \"{name}-*\" {rule}"));
         let prerouting: Vec<String> = from_pods.chain(to_node.clone()).collect();
-        chain(text, "arriving", "type nat hook prerouting priority dstnat", &prerouting);
+        dnat_chain(text, "arriving", "prerouting", DSTNAT, &prerouting);
         let output: Vec<String> = to_address.into_iter().chain(to_node).collect();
-        chain(text, "of_node", "type nat hook output priority -100", &output);
+        dnat_chain(text, "of_node", "output", DSTNAT, &output);
     }
 
     /// Writes the SNAT chain, so that replies come back the way that the requests went.

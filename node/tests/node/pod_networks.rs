@@ -11,6 +11,7 @@ mod machine;
 mod pod_cidrs;
 mod ports;
 mod repair;
+mod rewrites;
 mod services;
 mod survival;
 
@@ -18,7 +19,7 @@ use std::{
     io::{Read, Write},
     net::{IpAddr, TcpStream},
     os::fd::AsFd,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -115,14 +116,18 @@ impl Node {
         }
     }
 
-    /// Runs a UDP echo server on a port of the pod until the returned handle is dropped.
-    async fn start_udp_echo(&self, spec: &Spec, port: u16) -> Arc<()> {
+    /// Returns the path of the pod's network namespace.
+    async fn namespace_of(&self, spec: &Spec) -> PathBuf {
         let Workload::Container(container) = &spec.workload else {
             panic!("expected a container workload")
         };
         let request = NetworkRequest::from_spec(spec, container);
-        let network = self.networks.claim(&spec.id.pod_uid(), request).await.unwrap();
-        let namespace = std::fs::File::open(network.namespace).unwrap();
+        self.networks.claim(&spec.id.pod_uid(), request).await.unwrap().namespace
+    }
+
+    /// Runs a UDP echo server on a port of the pod until the returned handle is dropped.
+    async fn start_udp_echo(&self, spec: &Spec, port: u16) -> Arc<()> {
+        let namespace = std::fs::File::open(self.namespace_of(spec).await).unwrap();
         let keep_alive = Arc::new(());
         let weak_keep_alive = Arc::downgrade(&keep_alive);
         std::thread::spawn(move || {

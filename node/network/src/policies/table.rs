@@ -18,7 +18,7 @@ use ipnet::IpNet;
 use super::table_name;
 use crate::{
     aliases::StaticAddresses,
-    rules::{chain, removal_script},
+    rules::{DSTNAT, chain, dnat_chain, removal_script},
 };
 
 /// Runs before the table with the pods' own egress lists, which would send a rejection for a denied
@@ -123,7 +123,7 @@ impl Rules {
         let map =
             set(entries.map(|((client, address), pod)| format!("{client} . {address} : {pod}")));
         let rule = format!("dnat ip to ip saddr . ip daddr map {map}");
-        chain(text, "static_addresses", "type nat hook prerouting priority dstnat + 10", &[rule]);
+        dnat_chain(text, "static_addresses", "prerouting", DSTNAT + 10, &[rule]);
     }
 
     /// Renders the chains of one direction. Pods with equal lists share their chains.
@@ -154,6 +154,8 @@ impl Rules {
                 // Through a service, a pod may connect to itself.
                 format!("ct original {ip} saddr . ct reply {ip} saddr {hairpin_set} accept"),
                 format!("ct {pod_side} {ip} saddr vmap {chains}"),
+                // A packet can miss the map during a rewrite; see `dnat_chain`.
+                format!("ct {pod_side} {ip} saddr {pod_set} drop"),
             ]);
         }
         chain(text, name, "", &rules);
