@@ -180,25 +180,28 @@ async fn a_request_to_resume_lasts_as_long_as_any_client_waits_for_it() {
     let handle = |timeout_seconds| {
         stopped.clone().with_queue(v1::QueueRequest { timeout_seconds, ..Default::default() })
     };
-    let request = async |is_wanted: &dyn Fn(&v1::QueueRequest) -> bool| {
-        let find = async || {
-            let request = queue::request(&stopped.pod().await.unwrap()).cloned();
-            request.clone().filter(is_wanted).ok_or(format!("{request:?}"))
-        };
-        cluster.wait("the pod has the request", find).await
-    };
     let (first, brief, patient) = (handle(500), handle(1), handle(400));
-    let submitted = tokio::select! {
-        resumed = first.resume() => panic!("{resumed:?}"),
-        submitted = request(&|_| true) => submitted,
+    // The first client leaves before it has seen the response to its request.
+    let mut resume = Box::pin(first.resume());
+    let submit = async || {
+        let request = queue::request(&stopped.pod().await.unwrap()).cloned();
+        assert!(request.is_some() || futures_util::poll!(&mut resume).is_pending());
+        request.ok_or("no request")
     };
+    let submitted = cluster.wait("the pod has a request", submit).await;
+    drop(resume);
     let leave = async {
         let error = brief.resume().await.unwrap_err();
         assert_eq!(error.api().unwrap().detail().reason, "QUEUE_TIMEOUT");
         brief.cancel_resume().await.unwrap();
         assert_eq!(queue::request(&stopped.pod().await.unwrap()), Some(&submitted));
         first.cancel_resume().await.unwrap();
-        request(&|request| request.timeout_seconds <= 400).await;
+        let is_replaced = async || {
+            let request = queue::request(&stopped.pod().await.unwrap()).cloned();
+            let is_patient = request.as_ref().is_some_and(|request| request.timeout_seconds <= 400);
+            wait::holds(is_patient, format!("{request:?}"))
+        };
+        cluster.wait("the pod has the request of the remaining client", is_replaced).await;
         other.remove(Some(0)).await.unwrap();
     };
     assert!(tokio::join!(patient.resume(), Box::pin(leave)).0.unwrap());

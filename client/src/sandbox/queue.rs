@@ -78,13 +78,19 @@ impl QueueLease {
 #[derive(Debug)]
 pub(super) struct Queueing {
     pub(super) request: v1::QueueRequest,
-    /// The handle's last request to resume, as the servers have stored it.
+    /// The handle's last request to resume. It has no creation time until a server has responded.
     submitted: Mutex<Option<v1::QueueRequest>>,
 }
 
 impl Queueing {
     fn submitted(&self) -> MutexGuard<'_, Option<v1::QueueRequest>> {
         self.submitted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the handle has submitted this request, even if it stopped waiting for the response.
+    fn owns(&self, request: &v1::QueueRequest) -> bool {
+        let sent = v1::QueueRequest { created_at: None, ..request.clone() };
+        self.submitted().as_ref().is_some_and(|submitted| [request, &sent].contains(&submitted))
     }
 }
 
@@ -116,7 +122,7 @@ impl Sandbox {
         let Some(current) = queue::request(&pod) else { return Ok(()) };
         let remaining = match &self.queue {
             None => None,
-            Some(own) if own.submitted().as_ref() == Some(current) => queue::without_client(&pod),
+            Some(own) if own.owns(current) => queue::without_client(&pod),
             Some(_) => return Ok(()),
         };
         self.patch(&pod, &resume_patch(remaining.as_ref())).await.map(drop)
@@ -145,8 +151,11 @@ impl Sandbox {
                 if !queue::request(&pod).is_some_and(queue::is_awaited) {
                     let request = v1::QueueRequest {
                         timeout_seconds: whole_seconds(remaining()),
-                        ..own.request.clone()
+                        lease_name: own.request.lease_name.clone(),
+                        resume: true,
+                        created_at: None,
                     };
+                    *own.submitted() = Some(request.clone());
                     pod = match self.patch(&pod, &resume_patch(Some(&request))).await {
                         // Older servers do not know the field.
                         Err(Error::Api(crate::Error::Invalid { .. })) => return Ok(Some(pod)),
@@ -155,7 +164,7 @@ impl Sandbox {
                     *own.submitted() = queue::request(&pod).cloned();
                 }
                 let Some(request) = queue::request(&pod).cloned() else { return Ok(Some(pod)) };
-                let is_own = own.submitted().as_ref() == Some(&request);
+                let is_own = own.owns(&request);
                 let has_changed = |pod: &v1::Pod| {
                     let is_same = queue::request(pod) == Some(&request) || is_queued_by_move(pod);
                     (!is_same || PodPhase::of(pod).is_terminal()).then(|| pod.clone())
