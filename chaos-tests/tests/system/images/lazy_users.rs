@@ -214,6 +214,16 @@ mod long {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_drain_does_not_wait_for_an_index_that_the_node_has_lost() {
+        let Some((test, data)) = start_reader().await else { return };
+        fs::remove_dir_all(test.cluster.node_state_dir(0).join("images/packs/snapshots")).unwrap();
+        test.succeed("drain node-1 --deadline 1m").await;
+        let indexes = test.succeed("get imageindexes").await;
+        assert!(!indexes.contains("node-1"), "{indexes}");
+        test.assert_reads("reader", &data, 4).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_drain_waits_for_the_copy_of_an_imported_image() {
         if !requirements::is_root() {
             return;

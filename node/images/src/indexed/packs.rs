@@ -120,7 +120,11 @@ impl Images {
             }
             Ok(Vec::new())
         };
-        let data = self.run_pooled(serve).await?.map_err(failure)?.into();
+        let served = self.run_pooled(serve).await?;
+        if served.is_err() && Origin::of(&image) != Some(Origin::StorageSnapshot) {
+            self.spawn("image-index-eviction", self.clone().report_if_missing(image.clone()));
+        }
+        let data = served.map_err(failure)?.into();
         let grant = if wants_grant { Some(self.grant(&image).await?) } else { None };
         Ok(v1::StorageAnswer { data, grant, ..Default::default() })
     }
@@ -201,11 +205,21 @@ impl Images {
         if let Err(error) = self.remove_packs(vec![name]).await {
             tracing::warn!(%error, "cannot remove an image index to free disk space");
         }
-        self.clone().spawn("image-index-eviction", async move {
-            // Otherwise the next lookup finds that the copy is gone.
+        drop(guard);
+        self.spawn("image-index-eviction", self.clone().report_if_missing(image));
+    }
+
+    /// Removes this node from the ImageIndex if it has no copy. The record may be from a backup, or
+    /// older than the node's disk.
+    async fn report_if_missing(self, image: v1::IndexedImage) {
+        let name = image_indexes::name(&image);
+        let Ok(_guard) = self.index_lock(&name).try_lock_owned() else { return };
+        let exists =
+            move |cluster: &Cluster| cluster.packs.directory(&name)?.join(SPEC_FILE).try_exists();
+        if matches!(self.run_pooled(exists).await, Ok(Ok(false))) {
+            // After a failure, the next request for the image repeats the report.
             let _ = self.call_index(request(Action::Evict, &image)).await;
-            drop(guard);
-        });
+        }
     }
 }
 
