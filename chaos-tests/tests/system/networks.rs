@@ -337,8 +337,8 @@ async fn publish_page(cluster: &Cluster, redis: &mut TcpStream, text: &str) {
     }
 }
 
-/// Returns the nftables tables of both nodes, sorted, because the kernel lists them in creation
-/// order.
+/// Returns the nftables tables of both nodes. Tables and chains are sorted, because the kernel lists
+/// them in creation order.
 async fn rules(cluster: &Cluster, options: &[&str]) -> String {
     let mut tables = Vec::new();
     let file = cluster.dir().join("rules");
@@ -353,7 +353,14 @@ async fn rules(cluster: &Cluster, options: &[&str]) -> String {
         let text = fs::read_to_string(&file).expect("the file is readable");
         // Elements that expire record recent traffic, and are not part of the rules.
         let lines: Vec<&str> = text.lines().filter(|line| !line.contains(" expires ")).collect();
-        tables.extend(lines.join("\n").split("table ").map(|table| table.trim_end().to_owned()));
+        for table in lines.join("\n").split("table ") {
+            let chains =
+                table.trim_end().trim_end_matches('}').split("\tchain ").map(str::trim_end);
+            // A rewrite leaves the chains that it no longer needs empty.
+            let mut chains: Vec<&str> = chains.filter(|chain| !chain.ends_with("{\n\t}")).collect();
+            chains.sort_unstable();
+            tables.push(chains.join("\n"));
+        }
     }
     tables.sort();
     tables.concat()
