@@ -41,7 +41,10 @@ test(
       if (directory) await page.screenshot({ path: join(directory, "screen.png") });
       await assertAccessible(page);
       assert.doesNotMatch(await shell("netstat -ltn"), /:59\d\d /);
+      // The VNC server also exits if the display is slow to respond when the user leaves.
+      await shell("pkill -STOP -x Xvfb");
       await link(page, "Summary").click();
+      await shell("timeout 60 sh -c 'while pgrep -x socat; do sleep 0.2; done'; pkill -CONT -x Xvfb");
       await shell("timeout 60 sh -c 'while pgrep -x console-vnc; do sleep 0.2; done'");
     },
     { baseURL: serverUrl },
