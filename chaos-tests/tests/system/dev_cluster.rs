@@ -20,7 +20,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_proto::limits::NODE_CERTIFICATE_LIFETIME;
-use bossctl_bootstrap::provision;
+use bossctl_bootstrap::{dev::shell_image, provision};
 use nix::sys::signal::Signal;
 
 /// The number of ports that `bossctl dev` reserves for each server.
@@ -81,6 +81,25 @@ async fn the_example_runs_again_after_a_restart() {
     for _ in 0..4 {
         bossctl.succeed(&dev.args(&up)).await;
         assert!(dev.processes().iter().any(|command| command == "sleep 300"));
+        bossctl.succeed(&dev.args(&["dev", "down"])).await;
+        dev.wait_until_stopped().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_is_imported_right_after_a_restart() {
+    if !requirements::is_root() {
+        return;
+    }
+    let dev = DevCluster::new(1);
+    let bossctl = dev.bossctl();
+    let (archive, port) = (format!("{}.tar", dev.dir()), dev.base_port().to_string());
+    fs::write(&archive, shell_image::build().unwrap()).unwrap();
+    let up = dev.args(&["dev", "up", "--detach", "--servers=1", "--base-port", &port]);
+    // Unlike other calls, an import is not retried.
+    for _ in 0..3 {
+        bossctl.succeed(&up).await;
+        bossctl.succeed(&["image", "import", &archive]).await;
         bossctl.succeed(&dev.args(&["dev", "down"])).await;
         dev.wait_until_stopped().await;
     }

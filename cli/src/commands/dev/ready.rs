@@ -1,11 +1,11 @@
 //! Waits until a local cluster is ready: every server is ready, a linearizable read succeeds, the
-//! apply version is raised, and every node is Ready.
+//! apply version is raised, and every node is Ready and connected.
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use boss_base::proc_stat;
 use boss_client::{
-    Query,
+    Error, Query,
     watch::{EventKind, Item},
 };
 use boss_proto::{
@@ -39,8 +39,13 @@ pub(super) async fn wait(
         read.map_err(|error| Failure::from_client("the local cluster is not responding", &error))?;
         pending_reason.replace("the servers have not raised the apply version".to_owned());
         wait_for_apply_version(session).await;
-        let nodes = cluster.plan().nodes.iter().map(|node| node.name.clone()).collect();
-        wait_for_nodes(nodes, session, &pending_reason).await
+        let nodes = cluster.plan().nodes.iter().map(|node| node.name.clone());
+        wait_for_nodes(nodes.clone().collect(), session, &pending_reason).await?;
+        for node in nodes {
+            pending_reason.replace(format!("not connected: {node}"));
+            wait_for_agent(session, &node).await;
+        }
+        Ok(())
     };
     let supervised = async {
         tokio::select! {
@@ -107,6 +112,13 @@ async fn wait_for_nodes(
         });
     }
     Ok(())
+}
+
+/// Waits until the agent responds to any call. After a restart, its Node is Ready before that.
+async fn wait_for_agent(session: &Session, node: &str) {
+    while let Err(Error::Unavailable(_) | Error::Timeout(_)) = session.client.images(node).await {
+        sleep(HEALTH_INTERVAL).await;
+    }
 }
 
 /// After a reboot, a Node stays Ready until the lease of its previous agent expires. A pod that is
