@@ -49,7 +49,9 @@ def send(method: str, path: str, body: Json = None, headers: dict[str, str] | No
     content = {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
     connection.request(method, path, body and json.dumps(body), CREDENTIAL | content | (headers or {}))
     response = connection.getresponse()
-    reply = Reply(response.status, response.headers, json.load(response))
+    # kube-apiserver responds in plain text until it knows the group of a new CustomResourceDefinition.
+    is_text = response.status == 404 and response.headers.get_content_type() == "text/plain"
+    reply = Reply(response.status, response.headers, response.read().decode() if is_text else json.load(response))
     connection.close()
     return reply
 
