@@ -181,13 +181,13 @@ def soak(cluster: Cluster, serve_pid: int, options: argparse.Namespace) -> bool:
 
 
 def check_memory(samples: list[dict[str, float]]) -> bool:
-    """Compares the last two quarters of the samples. In the first half, caches fill."""
+    """Compares the last quarter of the samples with the highest earlier one, because caches fill at first and memory also dips."""
     is_flat = True
     quarter = len(samples) // 4
     for name in samples[0] if quarter else []:
         values = [sample[name] for sample in samples]
         medians = [statistics.median(values[index * quarter :][:quarter]) for index in range(4)]
-        grows = medians[3] > medians[2] * GROWTH_MAX
+        grows = medians[3] > max(medians[:3]) * GROWTH_MAX
         log(f"{name}: {', '.join(f'{mib:.1f}' for mib in medians)} MiB" + (": it grows" if grows else ""))
         is_flat &= not grows
     return is_flat
