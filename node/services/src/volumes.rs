@@ -4,6 +4,7 @@
 pub mod claims;
 mod contents;
 mod mounts;
+mod placeholders;
 pub(crate) mod sizes;
 mod tokens;
 
@@ -196,26 +197,25 @@ impl PodVolumes {
     pub fn materialize<'a>(
         &'a self,
         pod: &'a v1::Pod,
-        contents: Contents,
+        mut contents: Contents,
         spec: &'a Spec,
         values: &'a mut Values,
         start: Start,
     ) -> BoxFuture<'a, Result<Vec<Mount>, ConfigError>> {
         Box::pin(async move {
-            if contents.is_empty() {
+            if contents.is_empty() && start != Start::Files {
                 return Ok(Vec::new());
             }
-            let prepared = self.write(pod, contents).await?;
             let variables = variables::environment(&spec.env, values.iter());
-            let container =
+            let mut container =
                 pod.spec.as_ref().and_then(|pod_spec| find_container(pod_spec, &spec.container));
+            let mut copy = container.filter(|_| start == Start::Files).cloned();
+            if let Some((pod_spec, copy)) = pod.spec.as_ref().zip(copy.as_mut()) {
+                placeholders::replace_missing(pod_spec, copy, &mut contents, &variables);
+                container = Some(copy);
+            }
+            let prepared = self.write(pod, contents).await?;
             let mut mounts = match container {
-                Some(container) if start == Start::Files => {
-                    let mut container = container.clone();
-                    let exists = |name: &str| prepared.iter().any(|volume| volume.name == name);
-                    container.volume_mounts.retain(|mount| exists(&mount.name));
-                    mounts::for_container(&container, &prepared, &variables)?
-                }
                 Some(container) => mounts::for_container(container, &prepared, &variables)?,
                 None => Vec::new(),
             };

@@ -56,7 +56,7 @@ spec:
     credentials: [{env: KEY, secretKeyRef: {name: stopped, key: key}, hosts: [api.test]}]
     proxy: {url: 'socks5://proxy.test:1080', secretName: stopped}
   volumes:
-  - {name: secret, secret: {secretName: stopped, items: [{key: key, path: key}]}}
+  - {name: secret, secret: {secretName: stopped, items: [{key: key, path: keys/key}]}}
   - {name: settings, projected: {sources: [{configMap: {name: stopped}}]}}
   containers:
   - name: main
@@ -67,6 +67,7 @@ spec:
     env: [{name: PASSWORD, valueFrom: {secretKeyRef: {name: stopped, key: password}}}]
     volumeMounts:
     - {name: secret, mountPath: /secret}
+    - {name: secret, mountPath: /keys, subPath: keys}
     - {name: settings, mountPath: /color, subPath: COLOR}";
 const EXPANDING: &str = "kind: Pod
 metadata: {name: expanding}
@@ -148,20 +149,30 @@ async fn the_files_of_a_stopped_sandbox_need_no_deleted_source(cluster: &Cluster
     apply(&bossctl, &[&sources[..], &[STOPPED]].concat()).await;
     let sandbox = ready(cluster, "stopped").await;
     shell(&sandbox, "echo kept > /result").await.unwrap();
+    // The next start would hide such a file behind the volume.
+    let assert_volumes_are_read_only = async || {
+        for path in ["/secret/added", "/keys/added", "/color"] {
+            let error = sandbox.write_file(path, b"hidden").await.expect_err(path).to_string();
+            assert!(error.to_lowercase().contains("read-only"), "{path}: {error}");
+        }
+    };
     sandbox.stop(Some(0)).await.unwrap();
+    assert_volumes_are_read_only().await;
     sandbox.move_to(None).await.unwrap();
     for kind in ["secret", "configmap", "serviceaccount"] {
         run(cluster, &format!("delete {kind} stopped")).await;
     }
     assert_eq!(sandbox.read_file("/result", 16).await.unwrap(), b"kept\n");
     sandbox.write_file("/added", b"added\n").await.unwrap();
+    assert_volumes_are_read_only().await;
     run(cluster, "snapshot create stopped stopped").await;
 
     apply(&bossctl, &sources).await;
     run(cluster, "start stopped").await;
     let sandbox = ready(cluster, "stopped").await;
-    let output = shell(&sandbox, "cat /result /added /secret/key /color; echo $PASSWORD");
-    assert_eq!(output.await.unwrap(), "kept\nadded\nkbluep\n");
+    let output =
+        shell(&sandbox, "cat /result /added /secret/keys/key /keys/key /color; echo $PASSWORD");
+    assert_eq!(output.await.unwrap(), "kept\nadded\nkkbluep\n");
 }
 
 async fn a_snapshot_has_the_expanded_variables_but_no_secret(cluster: &Cluster) {
