@@ -1,18 +1,22 @@
 // The lints of `make check` for the console.
 
 import js from "@eslint/js";
+import { defineConfig } from "eslint/config";
 import hooks from "eslint-plugin-react-hooks";
 import typescript from "typescript-eslint";
 
-export default typescript.config(
+export default defineConfig(
   { ignores: ["dist", "eslint.config.js"] },
   js.configs.recommended,
   typescript.configs.recommendedTypeChecked,
-  hooks.configs["recommended-latest"],
+  hooks.configs.flat.recommended,
   {
     languageOptions: { parserOptions: { projectService: true } },
     rules: {
       eqeqeq: "error",
+      // These two guard the React Compiler's memoization, which Preact does not have.
+      "react-hooks/immutability": "off",
+      "react-hooks/purity": "off",
       // The rule wrongly reports a member that only `||=` reads.
       "no-unused-private-class-members": "off",
       "@typescript-eslint/no-floating-promises": [

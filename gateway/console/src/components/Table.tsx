@@ -43,14 +43,14 @@ export function Table<Row>({ label, columns, rows, keyOf, sort, onSort, view }: 
   const spacer = (count: number) =>
     count > 0 && (
       <tr class="spacer" aria-hidden="true">
-        <td style={{ height: count * ROW_HEIGHT }} />
+        <td style={{ height: `${count * ROW_HEIGHT}px` }} />
       </tr>
     );
   const headerCell = ({ title, header, order, width, class: classes }: Column<Row>) => {
     const direction = sort === title ? "ascending" : sort === `-${title}` ? "descending" : undefined;
     const toggle = () => onSort?.(sort === title ? `-${title}` : title);
     return (
-      <th key={title} scope="col" class={classes} style={{ width }} aria-sort={direction}>
+      <th key={title} scope="col" class={classes} style={{ width: width && `${width}px` }} aria-sort={direction}>
         {order && onSort ? <button onClick={toggle}>{title}</button> : <span>{header ?? title}</span>}
       </th>
     );

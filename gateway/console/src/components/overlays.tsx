@@ -80,8 +80,8 @@ export function Modal({ label, anchor, children }: ModalProps) {
     return () => opened?.close();
   }, []);
   const style = anchor && {
-    right: innerWidth - anchor.right,
-    ...(anchor.top < innerHeight / 2 ? { top: anchor.bottom } : { bottom: innerHeight - anchor.top }),
+    right: `${innerWidth - anchor.right}px`,
+    ...(anchor.top < innerHeight / 2 ? { top: `${anchor.bottom}px` } : { bottom: `${innerHeight - anchor.top}px` }),
   };
   return (
     <dialog
