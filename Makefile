@@ -180,7 +180,7 @@ else ifeq ($(MACHINE),aarch64)
 	@./.ci/install build aarch64
 	packaging/cross-build aarch64-unknown-linux-gnu --profile quick $(PROGRAMS) --test node
 	KERNEL=linux-image-arm64-16k chaos-tests/emulated-arm/run chaos-tests/emulated-arm/scenario $(addprefix $(AARCH64)/,bossctl boss-server boss-node boss-guest) \
-	    $$(ls -t $(AARCH64)/deps/node-* | grep -v '\.[a-z]*$$' | head -n 1)
+	    $$(ls -t $(AARCH64)/build/boss-node/*/out/node-* | grep -v '\.[a-z]*$$' | head -n 1)
 else
 	$(error MACHINE must be host, systemd or aarch64)
 endif

@@ -12,7 +12,7 @@ rebuild_for_other_checkout() (
     exec 9>>"$state/checkout"
     flock 9
     [ "$(cat "$state/checkout")" != "$PWD" ] || return 0
-    [ ! -s "$state/checkout" ] || rm -rf "$tools"/../{.,wasm}/*/.fingerprint/boss*
+    [ ! -s "$state/checkout" ] || rm -rf "$tools"/../{.,wasm}/*/build/boss*
     echo "$PWD" >"$state/checkout"
 )
 

@@ -312,7 +312,7 @@ fn push_line(text: &mut Vec<u8>, head: &Head, oldest: Option<u64>, object: &[u8]
 /// SHA-256 in hex.
 #[must_use]
 pub fn hash(line: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(line))
+    base16ct::lower::encode_string(&Sha256::digest(line))
 }
 
 #[cfg(test)]

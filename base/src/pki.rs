@@ -27,6 +27,12 @@ const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 /// How far certificates are backdated, for machines whose clocks are behind.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
+/// Generates the key of a certificate. rcgen's default, P-384, makes each handshake several times
+/// slower.
+pub fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// The reason that a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -98,7 +104,7 @@ pub struct CertificateAuthority {
 impl CertificateAuthority {
     /// Generates a CA with a new key and `name` as its common name.
     pub fn generate(name: &str) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(Error::Generate)?;
+        let key = generate_key().map_err(Error::Generate)?;
         let mut params = base_params(SystemClock.unix_seconds(), CA_LIFETIME)?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -144,7 +150,7 @@ impl CertificateAuthority {
 
     /// Issues a certificate that is valid from `now`, in seconds since the Unix epoch.
     pub fn issue_at(&self, subject: &Subject, now: u64) -> Result<IssuedCert, Error> {
-        let key = KeyPair::generate().map_err(Error::Generate)?;
+        let key = generate_key().map_err(Error::Generate)?;
         let params = subject_params(subject, now)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(Error::Generate)?;
         let der = organizations::add(certificate.der(), &subject.organizations, self.issuer.key())?;

@@ -49,7 +49,12 @@ const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// The crypto provider. It is passed to each configuration, so that no process-wide default can
 /// override it.
-fn provider() -> Arc<CryptoProvider> {
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but builds far faster than AWS-LC"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -44,9 +44,7 @@ pub fn find_wasm() -> Option<PathBuf> {
 /// The path of a binary with deliberate bugs. `make bugs` puts them next to the profile
 /// directories.
 pub fn find_with_bugs(program: &'static str) -> Result<PathBuf, NotBuilt> {
-    let current_exe = env::current_exe().unwrap_or_default();
-    let dirs: Vec<PathBuf> =
-        current_exe.ancestors().skip(2).take(2).map(|dir| dir.join("bugs")).collect();
+    let dirs = vec![profile_dir().with_file_name("bugs")];
     let found = dirs.iter().map(|dir| dir.join(program)).find(|path| path.is_file());
     found.ok_or(NotBuilt { program, dirs })
 }
@@ -65,8 +63,7 @@ pub fn has_tool(path: &str) -> bool {
 }
 
 fn locate_tool(path: &str) -> Option<PathBuf> {
-    let current_exe = env::current_exe().unwrap_or_default();
-    current_exe.ancestors().skip(2).take(2).map(|dir| dir.join(path)).find(|path| path.is_file())
+    Some(profile_dir().with_file_name(path)).filter(|path| path.is_file())
 }
 
 /// The variable that names another directory of binaries, such as a release or another build.
@@ -87,14 +84,22 @@ fn find_in(dir: Option<PathBuf>, program: &'static str) -> Result<Option<PathBuf
     if path.is_file() { Ok(Some(path)) } else { Err(NotBuilt { program, dirs: vec![dir] }) }
 }
 
-// A binary is in `<target>/<profile>`, a test in its `deps`, and an example in its `examples`.
+/// Returns `<target>/<profile>`. A binary is in it, an example in its `examples`, and a test in its
+/// `build/<package>/<hash>/out`.
+fn profile_dir() -> PathBuf {
+    let current_exe = env::current_exe().unwrap_or_default();
+    let depth = match current_exe.parent() {
+        Some(dir) if dir.ends_with("out") => 5,
+        Some(dir) if dir.ends_with("examples") => 2,
+        _ => 1,
+    };
+    current_exe.ancestors().nth(depth).map(PathBuf::from).unwrap_or_default()
+}
+
 fn search_dirs() -> Vec<PathBuf> {
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
-    let current_exe = env::current_exe().unwrap_or_default();
-    let sibling_dirs = current_exe.ancestors().skip(1).take(2).map(PathBuf::from);
-    sibling_dirs
-        .chain(env::var_os("CARGO_TARGET_DIR").map(|dir| PathBuf::from(dir).join(profile)))
-        .collect()
+    let configured = env::var_os("CARGO_TARGET_DIR").map(|dir| PathBuf::from(dir).join(profile));
+    [profile_dir()].into_iter().chain(configured).collect()
 }
 
 #[cfg(test)]

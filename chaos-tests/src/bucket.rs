@@ -166,7 +166,8 @@ impl Bucket {
         command.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--max-time", "30"]);
         command.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--request", method]);
         command.arg("--user").arg(format!("{ACCESS_KEY}:{SECRET_KEY}"));
-        command.arg("--header").arg(format!("x-amz-content-sha256: {:x}", Sha256::digest(body)));
+        let hash = base16ct::lower::encode_string(&Sha256::digest(body));
+        command.arg("--header").arg(format!("x-amz-content-sha256: {hash}"));
         command.args(["--data-raw", body, &format!("http://{}/{path}", self.address())]);
         let process = Process::spawn(command.stdin(Stdio::null())).expect("failed to run curl");
         assert_eq!(process.wait_blocking(), Exit::Code(0), "{method} {path}");

@@ -31,7 +31,7 @@ impl RetryBudget {
         // The budget is nearly always full. Skipping the write then avoids contention on the cache
         // line.
         if self.0.load(Ordering::Relaxed) < BALANCE_MAX {
-            let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |balance| {
+            let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |balance| {
                 Some((balance + SUCCESS_CREDIT).min(BALANCE_MAX))
             });
         }
@@ -40,7 +40,7 @@ impl RetryBudget {
     /// Pays for one retry, and returns false if the budget is exhausted.
     pub(crate) fn try_withdraw(&self) -> bool {
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |balance| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |balance| {
                 balance.checked_sub(RETRY_COST)
             })
             .is_ok()

@@ -108,7 +108,7 @@ impl Refusal {
             Self::Busy(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        if let Ok(problem) = HeaderValue::try_from(self.to_string()) {
+        if let Ok(problem) = HeaderValue::try_from(self.to_string().into_bytes()) {
             response.headers_mut().insert(PROBLEM_HEADER, problem);
         }
         response

@@ -106,7 +106,6 @@ impl Api {
 
     /// Handles one request. Its extensions are forwarded with every RPC that it causes. The future
     /// is boxed so that its code is generated only once, in this crate.
-    #[must_use]
     pub fn serve(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         drain::with_drain(request, move |request| self.route(request)).boxed()
     }
@@ -132,7 +131,6 @@ impl Api {
     }
 
     /// Handles a request into a sandbox, authenticated only by its sandbox token.
-    #[must_use]
     pub fn serve_sandbox(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         drain::with_drain(request, move |request| e2b::serve_sandbox(self, request).boxed()).boxed()
     }

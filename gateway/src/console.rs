@@ -91,7 +91,6 @@ impl Console {
     }
 
     /// Handles one request. Its extensions are forwarded with every RPC that it causes.
-    #[must_use]
     pub fn serve(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         let (parts, body) = request.into_parts();
         if !parts.uri.path().starts_with(API) {

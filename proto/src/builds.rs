@@ -109,7 +109,7 @@ pub fn tag_name(image: &str) -> Option<String> {
     }
     let last_component = reference.repository().rsplit('/').next()?;
     let stem: String = last_component.replace(['.', '_'], "-").chars().take(30).collect();
-    let hash = format!("{:x}", Sha256::digest(reference.to_string()));
+    let hash = base16ct::lower::encode_string(&Sha256::digest(reference.to_string()));
     Some(format!("{stem}-{}", &hash[..24]))
 }
 

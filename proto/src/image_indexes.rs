@@ -54,7 +54,7 @@ impl Origin {
 pub fn name(image: &IndexedImage) -> String {
     let IndexedImage { origin, name, id, namespace, private } = image;
     let hash = Sha256::digest(format!("{origin}\n{name}\n{id}\n{namespace}\n{private}"));
-    format!("{hash:x}")[..48].to_owned()
+    base16ct::lower::encode_string(&hash[..24])
 }
 
 /// Whether an index would be lost with its node, if only the nodes for which `stays` holds remain.

@@ -15,7 +15,6 @@ mod snapshots;
 mod start;
 mod status;
 mod storage_id;
-mod tick_controller;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -333,6 +332,9 @@ impl Handle {
                 Err(InitializeError::AlreadyFormed)
             }
             Err(RaftError::APIError(CoreInitializeError::NotInMembers(problem))) => {
+                Err(InitializeError::Members(problem.to_string()))
+            }
+            Err(RaftError::APIError(CoreInitializeError::InvalidMembership(problem))) => {
                 Err(InitializeError::Members(problem.to_string()))
             }
             Err(RaftError::Fatal(_)) => Err(InitializeError::ShuttingDown),

@@ -76,7 +76,6 @@ impl Parts {
     }
 
     /// Streams the plaintext of these parts.
-    #[must_use]
     pub fn read(&self, names: Vec<String>) -> BoxStream<'static, Result<Bytes, Error>> {
         let parts = self.clone();
         let downloads = stream::iter(names).map(move |name| parts.clone().read_one(name));

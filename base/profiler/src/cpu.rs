@@ -11,7 +11,7 @@ use std::{
 };
 
 use boss_base::clock::{Clock, SystemClock};
-use framehop::{CacheNative, MayAllocateDuringUnwind, Unwinder, UnwinderNative};
+use framehop::{CacheNative, UnwinderNative};
 use memmap2::Mmap;
 
 use self::{
@@ -98,8 +98,8 @@ fn scan_threads(threads: &mut HashMap<i32, Thread>) -> io::Result<()> {
 }
 
 struct StackUnwinder {
-    tables: UnwinderNative<Mmap, MayAllocateDuringUnwind>,
-    cache: CacheNative<MayAllocateDuringUnwind>,
+    tables: UnwinderNative<Mmap>,
+    cache: CacheNative,
 }
 
 impl StackUnwinder {

@@ -186,7 +186,7 @@ fn keys_round_trip_through_owner_only_files() {
 
 #[test]
 fn keys_other_than_ed25519_are_rejected() {
-    let other = rcgen::KeyPair::generate().unwrap();
+    let other = crate::pki::generate_key().unwrap();
     assert!(SigningKey::from_pem(&other.serialize_pem()).is_err());
     assert!(VerifyingKey::from_pem(&other.public_key_pem()).is_err());
     assert!(VerifyingKey::from_pem("junk").is_err());

@@ -2,7 +2,7 @@
 //! decides the certificate's contents. A request for additional names is rejected rather than
 //! silently ignored.
 
-use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, SanType};
+use rcgen::{CertificateParams, CertificateSigningRequestParams, SanType};
 use rustls_pki_types::CertificateSigningRequestDer;
 use time::OffsetDateTime;
 
@@ -20,7 +20,7 @@ pub struct CertificateRequest {
 impl CertificateRequest {
     /// Generates a key and a request for the given URI names, which are usually empty.
     pub fn generate(common_name: &str, uris: &[String]) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(Error::Generate)?;
+        let key = super::generate_key().map_err(Error::Generate)?;
         let subject = Subject {
             common_name: common_name.to_owned(),
             uris: uris.to_vec(),

@@ -154,17 +154,17 @@ fn key_kind(key: &SubjectPublicKeyInfo<'_>) -> KeyKind {
 #[cfg(test)]
 mod tests {
     use rcgen::{
-        CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+        CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
     };
 
     use super::*;
-    use crate::pki::CertificateRequest;
+    use crate::pki::{CertificateRequest, generate_key};
 
     fn parse_request(edit: impl FnOnce(&mut CertificateParams)) -> RequestContents {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         edit(&mut params);
-        let request = params.serialize_request(&KeyPair::generate().unwrap()).unwrap();
+        let request = params.serialize_request(&generate_key().unwrap()).unwrap();
         RequestContents::read(request.der()).unwrap()
     }
 

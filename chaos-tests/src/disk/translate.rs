@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use boss_base::clock::{Clock, SystemClock};
-use fuser::{FileAttr, FileType, INodeNo, Request, TimeOrNow};
+use fuser::{FileAttr, FileType, INodeNo, Mode, Owner, TimeOrNow};
 use nix::errno::Errno;
 
 use super::{
@@ -69,9 +69,8 @@ pub(super) fn to_file_attr(store: &Store, attributes: &Attributes) -> FileAttr {
     }
 }
 
-pub(super) fn meta(request: &Request, mode: u32, umask: u32, now: SystemTime) -> Meta {
-    let mode = u16::try_from(mode & !umask & 0o7777).unwrap_or_default();
-    Meta { mode, owner: (request.uid(), request.gid()), modified: now }
+pub(super) fn meta(owner: Owner, mode: Mode, now: SystemTime) -> Meta {
+    Meta { mode: mode.bits(), owner: (owner.uid, owner.gid), modified: now }
 }
 
 pub(super) fn time(time: TimeOrNow) -> SystemTime {

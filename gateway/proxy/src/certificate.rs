@@ -4,7 +4,6 @@ use std::{fmt, ops::RangeInclusive, sync::Arc};
 
 use rustls::{
     ServerConfig,
-    crypto::ring::default_provider,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
@@ -68,7 +67,7 @@ impl Certificate {
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(BadCertificate::Chain)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| BadCertificate::Key)?;
         let leaf = Leaf::parse(&chain[0]).ok_or(BadCertificate::Chain)?;
-        match CertifiedKey::from_der(chain, key, &default_provider()) {
+        match CertifiedKey::from_der(chain, key, &boss_base::tls::provider()) {
             Ok(key) => Ok(Self { key: Arc::new(key), leaf: Arc::new(leaf) }),
             Err(rustls::Error::InconsistentKeys(_)) => Err(BadCertificate::KeyMismatch),
             Err(error) => Err(error.into()),
@@ -107,7 +106,7 @@ impl ResolvesServerCert for Resolver {
 
 /// Builds an acceptor for TLS 1.2 and 1.3. A handshake for a name without a certificate fails.
 pub(super) fn acceptor(cluster: Arc<dyn Cluster>) -> TlsAcceptor {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ServerConfig::builder_with_provider(boss_base::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_no_client_auth()

@@ -159,7 +159,7 @@ impl Request {
         let location = format!("//{}{path}", header(&head.headers, HOST));
         let response = Response::builder()
             .status(StatusCode::SEE_OTHER)
-            .header(LOCATION, location)
+            .header(LOCATION, location.into_bytes())
             .header(SET_COOKIE, cookie)
             .header(CACHE_CONTROL, "no-store");
         response.body(Body::empty()).map_err(|_| Failure::BadPath)

@@ -228,7 +228,8 @@ async fn compressed_headers_arrive_unchanged_while_the_table_evicts_them() {
         let values = [1, 1 + round % 7, if round == 9 { 400 } else { 2 }];
         let values = values.map(|times| format!("{}{}é", round % 11, visible.repeat(times)));
         let request = Request::get("http://h/");
-        let request = values.iter().fold(request, |request, value| request.header("x-a", value));
+        let request =
+            values.iter().fold(request, |request, value| request.header("x-a", value.as_bytes()));
         let response = client.send_request(request.body(Full::default()).unwrap());
         let mut pod = pods.recv().await.unwrap();
         let received = head(&mut pod).await;

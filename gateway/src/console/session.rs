@@ -108,7 +108,8 @@ mod tests {
         let (key, sealed) = session.seal().unwrap();
         let (other_key, _) = session.seal().unwrap();
         let open = |cookie: &str, sealed: &str| {
-            let request = Request::get("/").header("host", "a:7400").header("cookie", cookie);
+            let request =
+                Request::get("/").header("host", "a:7400").header("cookie", cookie.as_bytes());
             let parts = request.header(HEADER, sealed).body(()).unwrap().into_parts().0;
             Session::from_request(&parts, false)
                 .ok()

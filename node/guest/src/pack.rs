@@ -81,9 +81,8 @@ impl Owners {
             value.truncate(REVISION_3_BYTES - 4);
             value[3] = 2;
         } else if name.starts_with(b"system.posix_acl_") && value.len() >= 4 {
-            for entry in
-                value[4..].chunks_exact_mut(8).filter(|entry| NAMED_TAGS.contains(&entry[0]))
-            {
+            let (entries, _) = value[4..].as_chunks_mut::<8>();
+            for entry in entries.iter_mut().filter(|entry| NAMED_TAGS.contains(&entry[0])) {
                 let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
                 entry[4..].copy_from_slice(&self.container_id(id).to_le_bytes());
             }

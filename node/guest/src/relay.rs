@@ -21,7 +21,6 @@ use crate::{
 pub const COMMAND: &str = "relay";
 
 /// Runs the relay. The working directory must be the sandbox's directory.
-#[must_use]
 pub fn run() -> ExitCode {
     let Ok([command, reports]) = shim::inherited() else { return ExitCode::FAILURE };
     let reports = File::from(reports);

@@ -113,9 +113,9 @@ impl RootDir {
     /// change the files concurrently.
     pub fn add_line(&self, path: &str, line: &str) -> io::Result<()> {
         let (mut file, length) = self.open_regular(path, OFlags::RDWR | OFlags::APPEND)?;
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         file.read_at(&mut last, length.saturating_sub(1))?;
-        let start = if last == [b'\n'] { "" } else { "\n" };
+        let start = if last == *b"\n" { "" } else { "\n" };
         file.write_all(format!("{start}{line}\n").as_bytes())
     }
 

@@ -68,7 +68,6 @@ pub(crate) fn spawn(dir: &Path, fuse: &File) -> io::Result<Child> {
 
 /// Serves the FUSE descriptor on standard input, until the directory in the argument or its mounts
 /// are removed.
-#[must_use]
 pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     // Leave the agent's session, so that Ctrl-C does not reach this process.
     let _ = rustix::process::setsid();

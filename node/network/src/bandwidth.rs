@@ -4,7 +4,7 @@ use std::{fs, io, sync::LazyLock};
 
 use boss_proto::quantity::BitsPerSecond;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 
 use super::{
     host::{index_of, namespace_socket},

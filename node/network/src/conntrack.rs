@@ -10,7 +10,7 @@ use std::{
 
 use boss_node_host::pod_network::Addresses;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 
 use super::{
     raw_netlink::{self, attribute, decode_address, encode_attribute, request},

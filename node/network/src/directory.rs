@@ -362,7 +362,8 @@ fn reply_to<'a>(query: &Packet<'_>) -> Packet<'a> {
         reply.set_flags(PacketFlag::RECURSION_DESIRED);
     }
     if query.opt().is_some() {
-        let opt = OPT { opt_codes: Vec::new(), udp_packet_size: ANSWER_BYTES_MAX, version: 0 };
+        let opt =
+            OPT { opt_codes: Vec::new(), udp_packet_size: ANSWER_BYTES_MAX, version: 0, flags: 0 };
         *reply.opt_mut() = Some(opt);
     }
     reply

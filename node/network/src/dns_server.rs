@@ -120,7 +120,6 @@ fn bind_any_port(address: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
 
 /// Runs the DNS process: serves the sockets passed as standard input and output while `dir` exists.
 /// `table` holds the rules for pods.
-#[must_use]
 pub fn run(dir: &Path, table: &str) -> ExitCode {
     // Leave the agent's session, so that Ctrl-C does not reach this process.
     let _ = rustix::process::setsid();

@@ -177,6 +177,7 @@ impl Hosts {
             opt_codes: Vec::new(),
             udp_packet_size: opt.udp_packet_size,
             version: 0,
+            flags: 0,
         });
         sanitized.build_bytes_vec().ok().map(Cow::from)
     }

@@ -8,7 +8,7 @@ use std::{
 
 use boss_proto::prefix::Prefix;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
+    Emitable, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
     NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::{
@@ -26,7 +26,8 @@ use netlink_packet_route::{
     },
     rule::{RuleAction, RuleAttribute, RuleMessage},
 };
-use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
+use netlink_sys::Socket;
+use nix::libc::NETLINK_ROUTE;
 
 use super::raw_netlink;
 
@@ -46,14 +47,14 @@ pub(super) struct Change {
 
 impl Change {
     /// Encodes the change as a netlink message.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         let mut header = NetlinkHeader::default();
         header.flags = NLM_F_REQUEST | NLM_F_ACK | self.flags;
-        let mut message = NetlinkMessage::new(header, NetlinkPayload::from(self.message.clone()));
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len().next_multiple_of(4)];
-        message.serialize(&mut bytes);
-        bytes
+        let message = NetlinkMessage::new(header, NetlinkPayload::from(self.message.clone()));
+        let mut bytes = Vec::new();
+        message.emit(&mut bytes).map_err(io::Error::other)?;
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+        Ok(bytes)
     }
 }
 
@@ -71,7 +72,8 @@ impl Netlink {
         let changes: Vec<Change> = changes.into_iter().collect();
         let mut outcome = Ok(());
         for batch in changes.chunks(BATCH_MAX) {
-            self.0.send(&batch.iter().flat_map(Change::encode).collect::<Vec<_>>(), 0)?;
+            let messages = batch.iter().map(Change::encode).collect::<io::Result<Vec<_>>>()?;
+            self.0.send(&messages.concat(), 0)?;
             for Change { description: action, .. } in batch {
                 let result = self.read_ack().map_err(|error| {
                     io::Error::new(error.kind(), format!("cannot {action}: {error}"))
@@ -88,7 +90,7 @@ impl Netlink {
         let message =
             NetlinkMessage::<RouteNetlinkMessage>::deserialize(&bytes).map_err(io::Error::other)?;
         match message.payload {
-            NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
+            NetlinkPayload::Error(error) if !error.is_ack() => Err(error.to_io()),
             _ => Ok(()),
         }
     }
@@ -115,8 +117,10 @@ pub(super) fn add_veth_pair(pair: &VethPair<'_>) -> Change {
         LinkAttribute::Mtu(pair.mtu),
     ];
     peer.attributes.extend(queues.clone());
-    let kind =
-        [LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
+    let kind = [
+        LinkInfo::Kind(InfoKind::Veth),
+        LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)])),
+    ];
     let mut change = add_link("connect the pod", pair.name, kind.into());
     if let RouteNetlinkMessage::NewLink(link) = &mut change.message {
         link.attributes.push(LinkAttribute::Address(pair.mac.to_vec()));
@@ -225,7 +229,7 @@ pub(super) fn add_address(link: u32, (address, bits): (IpAddr, u8)) -> Change {
     message.attributes = vec![
         AddressAttribute::Address(address),
         AddressAttribute::Local(address),
-        AddressAttribute::Flags(AddressFlags::Nodad),
+        AddressAttribute::Flags(AddressFlags::NoDad),
     ];
     let flags = NLM_F_CREATE | NLM_F_REPLACE;
     Change {
@@ -261,7 +265,7 @@ pub(super) fn add_route(
     source: IpAddr,
 ) -> Change {
     let mut message = route(destination, bits, link);
-    message.header.flags = RouteFlags::Onlink;
+    message.header.flags = RouteFlags::OnLink;
     message.attributes.push(RouteAttribute::Destination(destination.into()));
     message.attributes.push(RouteAttribute::Gateway(RouteAddress::from(next_hop)));
     message.attributes.push(RouteAttribute::PrefSource(source.into()));
@@ -302,7 +306,7 @@ pub(super) fn undo(change: Change) -> Change {
 /// Adds the default route via `gateway`, which is treated as on-link whatever its address.
 pub(super) fn add_default_route(link: u32, gateway: IpAddr) -> Change {
     let mut message = route(gateway, 0, link);
-    message.header.flags = RouteFlags::Onlink;
+    message.header.flags = RouteFlags::OnLink;
     message.attributes.push(RouteAttribute::Gateway(RouteAddress::from(gateway)));
     Change {
         description: "set the pod's route",

@@ -2,8 +2,9 @@
 
 use std::{io, net::IpAddr};
 
-use netlink_packet_core::{NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::NLM_F_REQUEST;
 use netlink_sys::{Socket, SocketAddr};
+use nix::libc::{NLMSG_DONE, NLMSG_ERROR};
 
 /// The size of a netlink message header.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -11,8 +12,8 @@ pub(super) const HEADER_BYTES: usize = 16;
 const TYPE_MASK: u16 = 0x3fff;
 
 /// A socket to the kernel, in the network namespace of the calling thread.
-pub(super) fn connect(protocol: isize) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol)?;
+pub(super) fn connect(protocol: i32) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     Ok(socket)
@@ -67,7 +68,7 @@ pub(super) fn request(
         while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
             let length = u32::from_ne_bytes([a, b, c, d]) as usize;
             let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
-            if matches!(u16::from_ne_bytes([e, f]), NLMSG_DONE | NLMSG_ERROR) {
+            if matches!(u16::from_ne_bytes([e, f]).into(), NLMSG_DONE | NLMSG_ERROR) {
                 return match body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
                     0 => Ok(()),
                     code => Err(io::Error::from_raw_os_error(code.saturating_neg())),

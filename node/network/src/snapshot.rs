@@ -9,7 +9,8 @@ use std::{
 
 use boss_proto::prefix::Prefix;
 use netlink_packet_core::NLM_F_DUMP;
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use netlink_sys::{Socket, SocketAddr};
+use nix::libc::NETLINK_ROUTE;
 
 use super::{
     netlink::Change,
@@ -116,8 +117,8 @@ impl Snapshot {
 
     /// Whether the address, route or neighbour that the change adds is missing.
     pub(super) fn lacks(&self, change: &Change) -> bool {
-        let bytes = change.encode();
         let added = || {
+            let bytes = change.encode().ok()?;
             let kind = u16::from_ne_bytes(*bytes.get(4..)?.first_chunk()?);
             entry(kind, bytes.get(HEADER_BYTES..)?)
         };
@@ -208,9 +209,9 @@ pub(super) struct Changes(Socket);
 
 impl Changes {
     pub(super) fn subscribe() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
         socket.bind(&SocketAddr::new(0, GROUPS))?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         Ok(Self(socket))
     }
 

@@ -45,8 +45,8 @@ fn packet(peer: SocketAddr, pod: SocketAddr) -> Vec<u8> {
     // The sequence numbers, the header length, the flags, and a window of 0.
     packet.extend([0_u8; 8]);
     packet.extend([(SEGMENT_BYTES / 4) << 4, SYN, 0, 0]);
-    let words = packet[addresses_offset..].chunks_exact(2);
-    let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes([word[0], word[1]]))).sum();
+    let (words, _) = packet[addresses_offset..].as_chunks();
+    let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     let checksum = !(((sum + u32::from(TCP + SEGMENT_BYTES)) % 0xffff) as u16);
     packet.extend(checksum.to_be_bytes());
     packet.extend([0_u8; 2]);

@@ -6,7 +6,8 @@ use std::{
 };
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use netlink_sys::{Socket, protocols::NETLINK_GENERIC};
+use netlink_sys::Socket;
+use nix::libc::NETLINK_GENERIC;
 
 use super::{
     Range,

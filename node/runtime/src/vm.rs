@@ -251,9 +251,9 @@ impl VmProvider {
                 None => snapshot::adopt(resources, dir, &spec.limits, &mut shape)?,
             };
             let is_new = saved.is_none() && hibernated.is_none();
-            job.warm = Some(shape).filter(|_| self.config.warm_starts && is_new);
+            job.warm = (self.config.warm_starts && is_new).then_some(shape);
             job.has_room = self.ledger.has_room(&self.config.cache_dir, WARM_GUESTS_BYTES);
-            job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
+            job.images = node_path.is_none().then(|| self.images.clone());
             let image = resources.image.as_ref();
             if let Some(image) = image.filter(|_| is_new && node_path.is_none()) {
                 self.link_lazy_root(&image.digest, dir).await.map_err(create_failed)?;

@@ -101,7 +101,6 @@ fn read_frame() -> io::Result<Option<Vec<u8>>> {
 
 /// Runs the helper. On success it writes three numbers to stderr: entries, bytes and skipped
 /// entries.
-#[must_use]
 pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     let [dir, operation, path, running] = &args[..] else { return ExitCode::from(2) };

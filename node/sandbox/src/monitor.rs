@@ -64,7 +64,6 @@ pub(crate) const PROCESS_NAME: &CStr = c"boss-monitor";
 
 /// Runs the sandbox in `dir` until all its processes have exited. Stdin is the control socket,
 /// which is already bound.
-#[must_use]
 pub(crate) fn run(dir: &Path) -> ExitCode {
     match monitor(dir) {
         Ok(()) => ExitCode::SUCCESS,

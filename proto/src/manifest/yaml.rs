@@ -1,6 +1,8 @@
 //! Converts between YAML text and JSON values. Parsing goes through untyped values, because typed
 //! parsing would turn `name: 123` into a string.
 
+mod document;
+
 use std::borrow::Cow;
 
 use serde_json::Value;
@@ -9,6 +11,7 @@ use serde_saphyr::{
     options::{DuplicateKeyPolicy, NonFiniteFloatPolicy, Options},
 };
 
+use self::document::Document;
 use super::{Error, Problem, json};
 
 /// The maximum number of scalars and brackets that alias expansion may add. Legitimate manifests
@@ -29,7 +32,7 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Value>, Error> {
     let mut documents = Vec::new();
     for value in serde_saphyr::read_with_options(&mut input, options()) {
         match value {
-            Ok(value) => documents.push(value),
+            Ok(Document(value)) => documents.push(value),
             Err(error) => {
                 let is_stray = message(root_cause(&error)).contains(STRAY_CONTENT_ERROR);
                 return Err(match json {

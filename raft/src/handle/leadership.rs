@@ -113,9 +113,8 @@ fn update_gauges(leadership: Leadership, applied: Applied) {
 
 /// Resolves with the reason when the core has stopped.
 pub(super) async fn core_stopped(raft: &Raft<TypeConfig, StateMachine>) -> String {
-    // The full metrics change with every entry; the server metrics change only with the leader or
-    // the membership. They close when the core stops, and by then it has recorded the reason,
-    // unless it panicked.
+    // The server metrics change less often than the full ones. They close when the core stops, and
+    // by then it has recorded the reason, unless it panicked.
     let mut servers = raft.server_metrics();
     while servers.changed().await.is_ok() {}
     match &raft.metrics().borrow_watched().running_state {
@@ -170,6 +169,7 @@ mod tests {
             vote: Vote::new_committed(5, leader),
             state,
             current_leader: Some(leader),
+            last_leader_contact: None,
             membership_config: Default::default(),
             committed_membership_config: Default::default(),
         };

@@ -333,19 +333,17 @@ fn change_error(error: ClientWriteError<TypeConfig>) -> ChangeError {
 /// Keeps the known members up to date until the core stops.
 pub(super) async fn watch_members(raft: Raft, known_members: known_members::KnownMembers) {
     let mut metrics = raft.server_metrics();
+    let mut known = None;
     loop {
-        let (members, committed) = {
-            let current = metrics.borrow_watched();
-            let committed =
-                current.membership_config.log_id() == current.committed_membership_config.log_id();
-            let members: BTreeMap<ServerId, Address> = current
-                .membership_config
-                .nodes()
-                .map(|(id, address)| (ServerId(*id), address.clone()))
-                .collect();
-            (members, committed)
-        };
-        known_members.set_members(members, committed);
+        let current = metrics.borrow_watched().clone();
+        let log_id = *current.membership_config.log_id();
+        let committed = log_id == *current.committed_membership_config.log_id();
+        // A follower's metrics also change with each message from the leader.
+        if known.replace((log_id, committed)) != Some((log_id, committed)) {
+            let nodes = current.membership_config.nodes();
+            let members = nodes.map(|(id, address)| (ServerId(*id), address.clone())).collect();
+            known_members.set_members(members, committed);
+        }
         if metrics.changed().await.is_err() {
             return;
         }

@@ -320,7 +320,7 @@ mod tests {
     async fn an_abandoned_proposal_counts_until_it_has_an_outcome() {
         let gauge_bits = Arc::new(AtomicU64::new(0));
         let slots = ProposalSlots {
-            in_flight: Gauge::from_arc(Arc::clone(&gauge_bits)),
+            in_flight: Gauge::from(Arc::clone(&gauge_bits)),
             ..ProposalSlots::default()
         };
         let in_flight = || f64::from_bits(gauge_bits.load(Ordering::Acquire));

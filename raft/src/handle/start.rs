@@ -20,7 +20,6 @@ use super::{
     membership::watch_members,
     proposals::Proposals,
     storage_id,
-    tick_controller::TickController,
 };
 use crate::{
     compaction::Compaction,
@@ -280,7 +279,7 @@ fn settings(config: &Config) -> Result<openraft::Config, StartError> {
         // openraft's policy counts only entries; `Compaction` also considers bytes and time.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: config.limits.keep_entries,
-        backoff: "100ms".to_owned(),
+        backoff: Some("100ms".to_owned()),
         ..openraft::Config::default()
     };
     settings.validate().map_err(|error| StartError::Configuration(error.to_string()))
@@ -321,11 +320,6 @@ fn spawn_tasks(inner: &Inner, clock: Arc<dyn Clock>, config: &Config) {
         stopping.run_until_cancelled(StageCpu::new("watch-fanout").measure_future(work)).await;
         fanout.close();
     });
-
-    let timeout = config.profile.election_timeout_min();
-    let tick_controller =
-        TickController { raft: raft.clone(), contact: inner.contact.clone(), timeout };
-    spawn(&inner.tasks, "ticking", OnExit::Log, tick_controller.run());
 
     let limits = config.limits.clone();
     let log = inner.log.clone();

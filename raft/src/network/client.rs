@@ -27,8 +27,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 use tonic::{Request, Status, metadata::AsciiMetadataValue, transport::Channel};
@@ -55,7 +55,7 @@ use crate::{
 };
 
 /// The result of one append, as openraft receives it.
-type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendResult = Result<openraft::raft::AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The channels to all peers, each created once and shared by all callers. Clones share them.
 #[derive(Clone)]
@@ -341,25 +341,24 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> AppendResult {
         let mut responses = self.stream_append(stream::iter([rpc]), option).await?;
-        match responses.next().await {
-            Some(response) => Ok(AppendEntriesResponse::from(response?)),
-            None => Err(unreachable("the peer closed the stream")),
-        }
+        responses.next().await.unwrap_or_else(|| Err(unreachable("the peer closed the stream")))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         match self.purpose {
             Purpose::General => Box::pin(append::pipeline(self, input)),
-            Purpose::Heartbeats => Box::pin(async { Ok(heartbeat::responses(self, input)) }),
+            Purpose::Heartbeats => {
+                Box::pin(async move { Ok(heartbeat::responses(self, input, option.hard_ttl())) })
+            }
         }
     }
 

@@ -132,7 +132,8 @@ impl peer_server::Peer for PeerService {
         let from = self.authenticate(&request)?;
         let message = request.into_inner();
         let preliminary = message.preliminary;
-        let rpc = vote_request_from_proto(message).map_err(bad_message)?;
+        let own = self.raft.server_metrics().borrow_watched().vote;
+        let rpc = vote_request_from_proto(message, own).map_err(bad_message)?;
         check_vote_owner(&rpc.vote, from)?;
         if self.vote_guard.is_withholding() {
             return Err(Status::unavailable(

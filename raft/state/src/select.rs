@@ -38,7 +38,6 @@ enum Source<'a> {
 impl Registry {
     /// The objects of a kind that a selector may match, in one namespace or in all, starting after
     /// a key.
-    #[must_use]
     pub fn candidates(
         &self,
         kind: Kind,

@@ -67,7 +67,7 @@ impl CredentialCa {
             uid: Uid::random().to_string(),
             ..ObjectMeta::default()
         };
-        let private_key = rcgen::KeyPair::generate()?.serialize_pem();
+        let private_key = boss_base::pki::generate_key()?.serialize_pem();
         let mut secret = Secret {
             metadata: Some(metadata),
             r#type: "Opaque".to_owned(),

@@ -86,8 +86,7 @@ fn retain_snapshot(view: &View, claim: &PersistentVolumeClaim) -> Option<Action>
     let (origin, namespace) = (only_copy(claim)?, &claim.metadata.as_ref()?.namespace);
     let record =
         view.get(&Key::new(Kind::StorageSnapshot, &**namespace, &*origin.snapshot_name))?;
-    let mut object =
-        Some(record.object.clone()).filter(|_| record.has_uid(&origin.snapshot_uid))?;
+    let mut object = record.has_uid(&origin.snapshot_uid).then(|| record.object.clone())?;
     object.metadata_mut()?.annotations.remove(FOR_POD)?;
     Some(Action::Update(record.clone(), object))
 }

@@ -4,13 +4,13 @@ use std::{
     ffi::OsStr,
     path::Path,
     sync::{PoisonError, atomic::Ordering},
-    time::SystemTime,
 };
 
 use fuser::{
-    BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    WriteFlags,
 };
 use nix::libc;
 
@@ -45,22 +45,14 @@ impl Filesystem for FuseDisk {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        user: Option<u32>,
-        group: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
-        let mode = mode.map(|mode| u16::try_from(mode & 0o7777).unwrap_or_default());
-        let change = AttributeChange { mode, user, group, size, modified: modified.map(time) };
+        let SetAttr { mode, uid: user, gid: group, size, mtime, .. } = changes;
+        let (mode, modified) = (mode.map(|mode| mode.bits()), mtime.map(time));
+        let change = AttributeChange { mode, user, group, size, modified };
         let changed = self.with_inode(ino, |store, ino| {
             let attributes = store.set_attributes(ino, &change)?;
             Ok(to_file_attr(store, &attributes))
@@ -80,47 +72,59 @@ impl Filesystem for FuseDisk {
 
     fn mknod(
         &self,
-        req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _: u32,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        if mode & libc::S_IFMT != libc::S_IFREG {
+        if kind != FileType::RegularFile {
             reply.error(fuser::Errno::EPERM);
             return;
         }
         self.reply_with_entry(parent, reply, |store, parent| {
-            store.create_file(parent, name, meta(req, mode, umask, store.now))
+            store.create_file(parent, name, meta(owner, mode & !umask, store.now))
         });
     }
 
     fn mkdir(
         &self,
-        req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.reply_with_entry(parent, reply, |store, parent| {
-            store.create_dir(parent, name, meta(req, mode, umask, store.now))
+            store.create_dir(parent, name, meta(owner, mode & !umask, store.now))
         });
     }
 
     fn symlink(
         &self,
-        req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         self.reply_with_entry(parent, reply, |store, parent| {
-            store.create_link(parent, name, target.to_owned(), meta(req, 0o777, 0, store.now))
+            store.create_link(
+                parent,
+                name,
+                target.to_owned(),
+                meta(owner, Mode::from_bits_truncate(0o777), store.now),
+            )
         });
     }
 
@@ -143,6 +147,7 @@ impl Filesystem for FuseDisk {
         to: INodeNo,
         to_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
@@ -159,7 +164,7 @@ impl Filesystem for FuseDisk {
         );
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         match self.with_inode(ino, Store::open) {
             Ok(()) => reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO),
             Err(errno) => reply.error(errno),
@@ -168,16 +173,19 @@ impl Filesystem for FuseDisk {
 
     fn create(
         &self,
-        req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let created = self.with_inode(parent, |store, parent| {
-            let created = store.create_file(parent, name, meta(req, mode, umask, store.now))?;
+            let created = store.create_file(parent, name, meta(owner, mode & !umask, store.now))?;
             store.open(created.ino)?;
             Ok(to_file_attr(store, &created))
         });
@@ -267,15 +275,15 @@ impl Filesystem for FuseDisk {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode & !libc::FALLOC_FL_KEEP_SIZE != 0 {
+        if !FallocateFlags::FALLOC_FL_KEEP_SIZE.contains(mode) {
             reply.error(fuser::Errno::EOPNOTSUPP);
             return;
         }
         let bytes = offset..offset.saturating_add(length);
-        let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let keep_size = mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE);
         reply_empty(
             reply,
             self.with_inode(ino, |store, ino| store.allocate(ino, bytes, keep_size)),

@@ -36,7 +36,8 @@ pub(in crate::explore) fn write(path: &Path, version: usize) -> io::Result<()> {
     layer.append_data(&mut header(EntryType::Directory, 0o777, 0), "work", io::empty())?;
     let layer = layer.into_inner()?;
     let base = config["rootfs"]["diff_ids"][0].take();
-    config["rootfs"]["diff_ids"] = json!([base, format!("sha256:{:x}", Sha256::digest(&layer))]);
+    let hash = base16ct::lower::encode_string(&Sha256::digest(&layer));
+    config["rootfs"]["diff_ids"] = json!([base, format!("sha256:{hash}")]);
     config["config"]["Cmd"] = json!(["python3", "-S", "/probe.py", "serve", "counter"]);
     config["config"]["Labels"] = json!({ "version": version.to_string() });
     let layers = ["base.tar", "probe.tar"];

@@ -60,7 +60,7 @@ async fn relay(mut client: TcpStream, bucket: String, refusals: Arc<AtomicU32>) 
                 // Clients do not pipeline, so a request begins a read. Bodies are encrypted.
                 let is_request = bytes.starts_with(b"PUT /") || bytes.starts_with(b"GET /");
                 let take = |left: u32| left.checked_sub(1);
-                if is_request && refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take).is_ok() {
+                if is_request && refusals.try_update(Ordering::SeqCst, Ordering::SeqCst, take).is_ok() {
                     client.write_all(SLOW_DOWN).await?;
                     return tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop);
                 }

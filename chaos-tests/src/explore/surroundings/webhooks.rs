@@ -82,7 +82,9 @@ fn acceptor(cluster: &Cluster) -> Result<TlsAcceptor, Box<dyn std::error::Error 
     let issued = cluster.layout().issue_server_certificate(cluster.addresses(1))?;
     let certificate = CertificateDer::from_pem_slice(issued.cert_pem.as_bytes())?;
     let key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes())?;
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = rustls::ServerConfig::builder_with_provider(boss_base::tls::provider())
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth();
     Ok(Arc::new(config.with_single_cert(vec![certificate], key)?).into())
 }
 

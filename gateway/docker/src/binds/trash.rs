@@ -93,7 +93,7 @@ impl Trash {
 pub(super) fn prune_if_due(engine: &Engine) {
     let now_ms = engine.clock.unix_millis();
     let postpone = |due| (due <= now_ms).then_some(now_ms + PRUNE_INTERVAL_MS);
-    if engine.binds.prune_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
+    if engine.binds.prune_at.try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
         let (root, now) = (engine.state_dir.join(TRASH), now(engine));
         drop(boss_base::tasks::spawn_blocking(move || prune(&root, now, BYTES_MAX)));
     }

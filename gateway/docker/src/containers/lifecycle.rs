@@ -45,7 +45,7 @@ pub(super) async fn restart(
     container: Container,
     params: Params,
 ) -> Result<Response> {
-    let stop = Some(stop_options(&container, &params)?).filter(|_| container.status().is_running());
+    let stop = container.status().is_running().then_some(stop_options(&container, &params)?);
     let response = run(engine.clone(), container.clone(), stop).await?;
     events::container(&engine, &container, "restart", &[]);
     Ok(response)

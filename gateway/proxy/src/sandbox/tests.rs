@@ -80,10 +80,10 @@ fn the_page_of_another_origin_cannot_use_the_cookie() {
 fn only_a_browser_is_redirected_and_never_to_another_host() {
     assert!(!take(WEB, "/?boss_token=t", &[("accept", "*/*")]).unwrap().0.opens_link);
     let (request, head) =
-        take(WEB, "//evil.example?boss_token=t", &[("accept", "text/html")]).unwrap();
+        take(WEB, "//evil.example/é?boss_token=t", &[("accept", "text/html")]).unwrap();
     assert!(request.opens_link);
     let response = request.redirect(&domain(), &head).unwrap();
-    assert_eq!(response.headers()[LOCATION], format!("//{WEB}//evil.example"));
+    assert_eq!(response.headers()[LOCATION], format!("//{WEB}//evil.example/é"));
     let cookie = response.headers()[SET_COOKIE].to_str().unwrap();
     assert!(cookie.starts_with("__Host-boss_token=t; Path=/; HttpOnly; Secure"), "{cookie}");
 }

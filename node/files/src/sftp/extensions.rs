@@ -28,7 +28,7 @@ pub(super) fn handle(session: &Session<'_>, request: Extended) -> io::Result<Pac
     match name.as_str() {
         POSIX_RENAME => fs::rename(session.path(&argument()?)?, session.path(&argument()?)?)?,
         HARDLINK => fs::hard_link(session.path(&argument()?)?, session.path(&argument()?)?)?,
-        FSYNC => session.file(&argument()?)?.sync_all()?,
+        FSYNC => session.file(&argument()?.into())?.sync_all()?,
         LIMITS => {
             let transfer = u64::from(TRANSFER_BYTES_MAX);
             return Ok(reply(id, &[PACKET_BYTES_MAX, transfer, transfer, HANDLES_MAX as u64]));

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use russh_sftp::protocol::{self, Attrs, Data, Name, OpenFlags, Packet, StatusCode};
+use russh_sftp::protocol::{self, Attrs, Data, Name, OpenFlags, Packet, SftpHandle, StatusCode};
 use rustix::{
     fs::{Mode, OFlags, PROC_SUPER_MAGIC, fstatfs},
     io::Errno,
@@ -26,7 +26,7 @@ const ENTRIES_PER_RESPONSE: usize = 100;
 pub(super) struct Session<'a> {
     directory: &'a Path,
     users: &'a Users,
-    handles: HashMap<String, Handle>,
+    handles: HashMap<SftpHandle, Handle>,
     handles_opened: u64,
 }
 
@@ -113,7 +113,7 @@ impl<'a> Session<'a> {
         Ok(self.directory.join(path))
     }
 
-    pub(super) fn file(&self, handle: &str) -> io::Result<&File> {
+    pub(super) fn file(&self, handle: &SftpHandle) -> io::Result<&File> {
         match self.handles.get(handle) {
             Some(Handle::File(file)) => Ok(file),
             _ => Err(Errno::BADF.into()),
@@ -125,7 +125,7 @@ impl<'a> Session<'a> {
             return Err(Errno::MFILE.into());
         }
         self.handles_opened += 1;
-        let handle = self.handles_opened.to_string();
+        let handle = SftpHandle::from(self.handles_opened.to_string());
         self.handles.insert(handle.clone(), open()?);
         Ok(Packet::Handle(protocol::Handle { id, handle }))
     }
@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
         Ok(Packet::Data(Data { id: request.id, data }))
     }
 
-    fn read_directory(&mut self, id: u32, handle: &str) -> io::Result<Packet> {
+    fn read_directory(&mut self, id: u32, handle: &SftpHandle) -> io::Result<Packet> {
         let Some(Handle::Directory(entries)) = self.handles.get_mut(handle) else {
             return Err(Errno::BADF.into());
         };

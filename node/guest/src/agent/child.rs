@@ -131,7 +131,7 @@ impl Child {
         let has_stdin = exec.terminal.is_some() || (exec.has_input && !exec.background);
         Ok(Self {
             signaller,
-            stdin: Some(agent_ends.0).filter(|_| has_stdin),
+            stdin: has_stdin.then_some(agent_ends.0),
             stdout: agent_ends.1,
             stderr: agent_ends.2,
         })

@@ -83,7 +83,7 @@ impl ImageVolume {
         create_private_directory(&empty)?;
         // Data-only layers count too, and only the lowest directory can refer to them.
         let extra = overlay_options(layers);
-        let empty = Some(&empty).filter(|_| !extra.starts_with("::"));
+        let empty = (!extra.starts_with("::")).then_some(&empty);
         let dirs: Vec<File> =
             layers.iter().rev().chain(empty).map(File::open).collect::<io::Result<_>>()?;
         let paths: Vec<String> =

@@ -292,7 +292,7 @@ fn tls_acceptor(dir: &Path, name: &str) -> tokio_rustls::TlsAcceptor {
     let certified = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     fs::write(dir.join("ca.pem"), certified.cert.pem()).unwrap();
     let key = rustls_pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = boss_base::tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![certified.cert.der().clone()], key).unwrap();
@@ -314,7 +314,7 @@ async fn a_registry_with_a_private_ca_is_reached_through_a_proxy() {
         let settings = super::settings(dir, Registries { by_name, credentials: None });
         Images::open_with_proxies(
             settings,
-            Matcher::builder().https(format!("http://{proxy}")).build(),
+            Matcher::builder().https(format!("http://{proxy}")).build_strict().unwrap(),
         )
     };
     let name: Reference = "registry.test:5000/app:1".parse().unwrap();

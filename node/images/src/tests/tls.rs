@@ -16,7 +16,7 @@ fn self_signed(host: &str, last_year: i32) -> (rcgen::Certificate, KeyPair) {
     let mut params = CertificateParams::new([host.to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = date_time_ymd(last_year, 1, 1);
-    let key = KeyPair::generate().unwrap();
+    let key = boss_base::pki::generate_key().unwrap();
     (params.self_signed(&key).unwrap(), key)
 }
 
@@ -25,7 +25,7 @@ async fn pull(
     ca: &rcgen::Certificate,
 ) -> Result<(), Error> {
     let key = rustls_pki_types::PrivateKeyDer::Pkcs8(presented.1.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = boss_base::tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![presented.0.der().clone()], key).unwrap();

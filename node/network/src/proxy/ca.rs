@@ -54,7 +54,7 @@ fn issue(ca_key: &str, host: &str) -> Result<(rcgen::Certificate, KeyPair), rcge
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let key = KeyPair::generate()?;
+    let key = boss_base::pki::generate_key()?;
     Ok((params.signed_by(&key, &issuer)?, key))
 }
 
@@ -62,7 +62,7 @@ fn issue(ca_key: &str, host: &str) -> Result<(rcgen::Certificate, KeyPair), rcge
 pub(super) fn server_config(ca_key: &str, host: &str) -> io::Result<Arc<ServerConfig>> {
     let (certificate, key) = issue(ca_key, host).map_err(io::Error::other)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = boss_base::tls::provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
@@ -87,11 +87,11 @@ mod tests {
 
     #[test]
     fn the_ca_is_valid_only_for_the_listed_domains() {
-        let key = KeyPair::generate().unwrap().serialize_pem();
+        let key = boss_base::pki::generate_key().unwrap().serialize_pem();
         let ca = certificate(&key, &["api.example".to_owned()].into()).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = boss_base::tls::provider();
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
         for (host, is_valid) in [("api.example", true), ("b.example", false), ("192.0.2.1", false)]

@@ -60,7 +60,8 @@ impl Redactions {
                 let text = String::from_utf8_lossy(value.as_bytes());
                 if text.contains(secret.as_str()) && name != CONTENT_TYPE && name != CONTENT_LENGTH
                 {
-                    let redacted = HeaderValue::try_from(text.replace(secret.as_str(), public));
+                    let redacted =
+                        HeaderValue::try_from(text.replace(secret.as_str(), public).into_bytes());
                     *value = redacted.unwrap_or(HeaderValue::from_static(""));
                 }
             }
@@ -213,6 +214,16 @@ mod tests {
     fn head(method: &str, path: &str, name: &str, value: &str) -> Parts {
         let request = http::Request::builder().method(method).uri(path).header(name, value);
         request.body(()).unwrap().into_parts().0
+    }
+
+    #[test]
+    fn a_header_that_is_not_ascii_loses_only_the_secret() {
+        let mut head = head("GET", "/", "x-api-key", "PLACEHOLDER");
+        let redactions = apply(&[rule("GET", "/")], "a.example", 443, &mut head).unwrap();
+        let echo = HeaderValue::from_bytes(format!("é {VALUE}").as_bytes()).unwrap();
+        head.headers.insert("x-echo", echo);
+        redactions.apply(&mut head.headers);
+        assert_eq!(head.headers["x-echo"], "é PLACEHOLDER");
     }
 
     #[test]

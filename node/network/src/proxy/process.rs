@@ -94,7 +94,6 @@ fn bind(address: IpAddr) -> io::Result<Socket> {
 
 /// Runs the proxy on the sockets passed as standard input and output. The argument is the network
 /// state directory.
-#[must_use]
 pub fn run(args: &mut dyn Iterator<Item = OsString>) -> ExitCode {
     let Some(dir) = args.next() else { return ExitCode::FAILURE };
     // Leave the agent's session, so that Ctrl-C does not reach this process.

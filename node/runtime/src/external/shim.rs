@@ -105,7 +105,6 @@ pub(super) struct Started {
 }
 
 /// Runs the sandbox whose directory is the first argument.
-#[must_use]
 pub fn run(args: &mut dyn Iterator<Item = OsString>) -> ExitCode {
     let Some(dir) = args.next().map(PathBuf::from) else { return ExitCode::from(2) };
     // Single-threaded, so that the runtime's processes inherit the mount namespace that this thread

@@ -58,7 +58,7 @@ pub(super) fn listen(namespace: &Path) -> io::Result<TcpListener> {
 
 /// Forwards accepted connections to the remote pod. Dropping the future closes all connections.
 pub(super) async fn forward(listener: Option<TcpListener>, sandbox: &Sandbox) -> Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+    let Some(listener) = listener else { std::future::pending().await };
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {

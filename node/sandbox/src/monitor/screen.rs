@@ -74,7 +74,7 @@ impl Screen {
 
 fn size(rows: u16, columns: u16) -> Option<(NonZeroU16, NonZeroU16)> {
     let is_within_limit = u32::from(rows) * u32::from(columns) <= CELLS_MAX;
-    Some((NonZeroU16::new(rows)?, NonZeroU16::new(columns)?)).filter(|_| is_within_limit)
+    is_within_limit.then_some((NonZeroU16::new(rows)?, NonZeroU16::new(columns)?))
 }
 
 #[cfg(test)]

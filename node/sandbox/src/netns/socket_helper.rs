@@ -47,7 +47,6 @@ pub async fn create(
 }
 
 /// Runs the helper. It sends the socket over stdin, which is a Unix socket.
-#[must_use]
 pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let request = args.next().unwrap_or_default();
     let Err(error) = send_socket(request.as_encoded_bytes()) else { return ExitCode::SUCCESS };

@@ -41,7 +41,7 @@ impl Sampler {
     pub(super) async fn run_host(self) {
         let mut pod_count = 0;
         let mut ticks = ticks();
-        for tick in 0_u64.. {
+        for tick in 0..u64::MAX {
             ticks.tick().await;
             for _ in 1..usize::div_ceil(pod_count, FULL_RATE_PODS_MAX).min(SLOWDOWN_MAX) {
                 ticks.tick().await;
@@ -70,7 +70,7 @@ impl Sampler {
     /// Samples VMs and remote pods.
     pub(super) async fn run_guests(self) {
         let mut ticks = ticks();
-        for tick in 0_u64.. {
+        for tick in 0..u64::MAX {
             ticks.tick().await;
             let mut pods = self.index.latest_by_pod(needs_guest);
             pods.retain(|uid, _| self.is_due(uid, tick));

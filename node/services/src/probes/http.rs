@@ -99,7 +99,7 @@ fn headers(get: &Get) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
     for (name, value) in &get.headers {
         let name: HeaderName = name.parse().map_err(|_| Error::HeaderName(name.clone()))?;
-        headers.append(name, HeaderValue::from_str(value)?);
+        headers.append(name, HeaderValue::from_bytes(value.as_bytes())?);
     }
     let agent = if get.is_hook { HOOK_AGENT } else { PROBE_AGENT };
     for (name, default) in

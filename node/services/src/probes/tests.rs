@@ -97,7 +97,7 @@ async fn an_https_probe_accepts_a_self_signed_certificate() {
     let certified = rcgen::generate_simple_self_signed(vec!["elsewhere".to_owned()]).unwrap();
     let key =
         rustls_pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = boss_base::tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

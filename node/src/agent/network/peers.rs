@@ -197,9 +197,9 @@ fn address(octets: &[u8]) -> Option<IpAddr> {
 /// Decodes run-length encoded addresses. See `PeerPods.runs`.
 fn addresses(runs: &[u32]) -> impl Iterator<Item = Ipv4Addr> {
     let mut end = 0_u32;
-    let ranges = runs.chunks_exact(2).map(move |run| {
-        let first = end.saturating_add(run[0]);
-        end = first.saturating_add(run[1]);
+    let ranges = runs.as_chunks().0.iter().map(move |&[gap, length]| {
+        let first = end.saturating_add(gap);
+        end = first.saturating_add(length);
         first..end
     });
     ranges.flatten().map(Ipv4Addr::from_bits)

@@ -7,7 +7,7 @@ use super::*;
 /// Runs tests in a private mount namespace that has its own /etc/subuid and /etc/subgid, and in
 /// which the user can read this build's binaries. The host is not changed.
 const AS_NORMAL_USER: &str = r#"
-program=$1; dir=$2; owner=$3; tests=$4; target=$(dirname "$(dirname "$(dirname "$program")")")
+program=$1; dir=$2; owner=$3; tests=$4; target=${program%/*/build/*}
 echo "$owner:200000:65536" > "$dir/table"
 mount --bind "$dir/table" /etc/subuid
 mount --bind "$dir/table" /etc/subgid

@@ -7,7 +7,7 @@ use std::{
 };
 
 use boss_proto::ids::ServerId;
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::AppendError;
 
 use super::{AppendResult, failure::unreachable};
 use crate::types::TypeConfig;
@@ -24,13 +24,13 @@ impl AckTracker {
         &self,
         peer: ServerId,
         term: u64,
-        result: StreamAppendResult<TypeConfig>,
+        result: openraft::raft::AppendResult<TypeConfig>,
     ) -> AppendResult {
         let mut acknowledged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let acked = acknowledged.entry(peer).or_default();
         match &result {
             Ok(Some(matching)) => acked.record(term, matching.index),
-            Err(StreamAppendError::Conflict(id)) if acked.covers(term, id.index) => {
+            Err(AppendError::Conflict { log_id: id, hint: _ }) if acked.covers(term, id.index) => {
                 tracing::error!(
                     %peer, acknowledged = acked.index, denied = id.index,
                     "a server has lost entries that it acknowledged; replace it under a fresh id"
@@ -78,7 +78,7 @@ mod tests {
         let peers = AckTracker::default();
         let peer = ServerId(2);
         let log_id = |index| LogId::new_term_index(3, index);
-        let conflict = |index| Err(StreamAppendError::Conflict(log_id(index)));
+        let conflict = |index| Err(AppendError::Conflict { log_id: log_id(index), hint: None });
         assert!(peers.validate(peer, 3, conflict(9)).is_ok());
         assert!(peers.validate(peer, 3, Ok(Some(log_id(7)))).is_ok());
         assert!(peers.validate(peer, 3, conflict(9)).is_ok());

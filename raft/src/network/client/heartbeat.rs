@@ -1,6 +1,8 @@
 //! Sends all heartbeats to a peer over one stream. openraft starts a new stream for each, but
 //! opening one costs both sides far more than a message.
 
+use std::time::Duration;
+
 use boss_base::clock::{Clock, SystemClock};
 use boss_proto::raft::v1;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -22,15 +24,20 @@ use crate::{
 const IN_FLIGHT_MAX: usize = 1;
 
 /// Sends the heartbeats of `input` one at a time and yields their responses. The first error ends
-/// the stream.
-pub(super) fn responses<'s, S>(peer: &'s mut Peer, input: S) -> BoxStream<'s, AppendResult>
+/// the stream. openraft sends no heartbeat while one is pending, so without the `timeout` a slow
+/// response would let the peer's lease expire.
+pub(super) fn responses<'s, S>(
+    peer: &'s mut Peer,
+    input: S,
+    timeout: Duration,
+) -> BoxStream<'s, AppendResult>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
-    Box::pin(stream::unfold(Some((peer, input)), |state| async move {
+    Box::pin(stream::unfold(Some((peer, input)), move |state| async move {
         let (peer, mut input) = state?;
         let request = input.next().await?;
-        let result = exchange(peer, &request).await;
+        let result = exchange(peer, &request, timeout).await;
         let continues = matches!(result, Ok(Ok(_)));
         Some((result, continues.then_some((peer, input))))
     }))
@@ -38,8 +45,11 @@ where
 
 /// Sends one heartbeat. The stream is kept for reuse only after a successful response. Cancellation
 /// drops the stream, so that a later heartbeat cannot receive a stale response.
-async fn exchange(peer: &mut Peer, request: &AppendEntriesRequest<TypeConfig>) -> AppendResult {
-    let timeout = peer.peers.append_timeout;
+async fn exchange(
+    peer: &mut Peer,
+    request: &AppendEntriesRequest<TypeConfig>,
+    timeout: Duration,
+) -> AppendResult {
     let heartbeat_stream = peer.heartbeat_stream.take().and_then(HeartbeatStream::if_idle);
     let exchanged = tokio::time::timeout(timeout, async {
         let mut heartbeat_stream = match heartbeat_stream {

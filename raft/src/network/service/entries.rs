@@ -8,7 +8,7 @@ use boss_proto::{ids::ServerId, raft::v1};
 use openraft::{
     EntryPayload,
     errors::Fatal,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tonic::Status;
 
@@ -97,7 +97,7 @@ impl PeerService {
 /// Builds an append response with the disk status. A full disk still accepts blank and membership
 /// entries: they are as small as votes, and without them no leader could serve reads.
 pub(super) fn append_response(
-    result: Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>,
+    result: Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>,
     disk_full: bool,
 ) -> Result<v1::AppendResponse, Status> {
     let response =

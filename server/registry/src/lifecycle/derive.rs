@@ -212,7 +212,7 @@ fn pause_reason(pod: &Pod) -> Option<&'static str> {
         RunState::Running => lifetime::suspension(pod)
             .filter(|cause| *cause == Suspension::Idle)
             .map(Suspension::as_str),
-        state => Some(state.as_str()).filter(|_| !is_resetting(pod)),
+        state => (!is_resetting(pod)).then_some(state.as_str()),
     }
 }
 

@@ -52,7 +52,7 @@ impl LeaderContact {
         let started_ms = u64::try_from(started.as_millis()).unwrap_or(NEVER - 1);
         let advance = |last_ms| (last_ms == NEVER || last_ms < started_ms).then_some(started_ms);
         // The update fails if a read that started later has already been recorded.
-        let _ = self.last_ms.fetch_update(Ordering::AcqRel, Ordering::Acquire, advance);
+        let _ = self.last_ms.try_update(Ordering::AcqRel, Ordering::Acquire, advance);
     }
 
     pub(super) fn is_fresh(&self) -> bool {

@@ -118,7 +118,7 @@ impl Directory {
     }
 
     fn count_pod(&mut self, event: &Event) {
-        let current = Some(&event.record).filter(|_| event.kind != EventKind::Deleted);
+        let current = (event.kind != EventKind::Deleted).then_some(&event.record);
         for (pod, change) in [(event.previous.as_ref(), -1), (current, 1)] {
             if let Some(pod) = pod
                 && let Some(name) = pod.pod_summary().and_then(|pod| pod.node.as_ref())

@@ -115,13 +115,13 @@ async fn headers_of_the_probe_replace_the_defaults() {
         ("user-agent", "me"),
         ("Host", "virtual"),
         ("X", "1"),
-        ("X", "2"),
+        ("X", "é"),
     ]);
     run_probe(&probe).await.unwrap();
     let request = server.last();
     let mut lines: Vec<&str> = request.trim_end().lines().skip(1).collect();
     lines.sort_unstable();
-    assert_eq!(lines, ["Connection: close", "Host: virtual", "User-Agent: me", "X: 1", "X: 2"]);
+    assert_eq!(lines, ["Connection: close", "Host: virtual", "User-Agent: me", "X: 1", "X: é"]);
 }
 
 #[tokio::test]

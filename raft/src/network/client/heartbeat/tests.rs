@@ -17,7 +17,7 @@ use boss_proto::{
     ids::ServerId,
     raft::v1::{append_response::Result as AppendOutcome, peer_server},
 };
-use openraft::{RaftNetworkFactory, RaftNetworkV2, network::RPCOption, raft::StreamAppendError};
+use openraft::{RaftNetworkFactory, RaftNetworkV2, network::RPCOption, raft::AppendError};
 use tokio::{net::TcpListener, sync::watch};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{
@@ -269,7 +269,7 @@ async fn a_higher_vote_ends_the_stream() {
     let (scripted, mut peer) = ScriptedPeer::serve(&[Behavior::Depose], &tasks).await;
     let deposed = send_heartbeat(&mut peer, 1).await.unwrap();
     assert!(
-        matches!(deposed, Err(StreamAppendError::HigherVote(vote)) if vote == Vote::new_committed(9, 3))
+        matches!(deposed, Err(AppendError::HigherVote(vote)) if vote == Vote::new_committed(9, 3))
     );
     assert_eq!(send_heartbeat(&mut peer, 2).await.unwrap().unwrap(), matched(2));
     assert_eq!(scripted.streams(), 2);
