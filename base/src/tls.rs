@@ -55,7 +55,19 @@ const ALPN_HTTP1: &[u8] = b"http/1.1";
     reason = "ring has no post-quantum key exchange, but builds far faster than AWS-LC"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    // rustls prefers P-384, which adds over a millisecond to each connection.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
+}
+
+/// The crypto provider of a server with a P-256 certificate. It lacks P-384, because rustls would
+/// make every client that supports that group repeat its hello for it.
+#[must_use]
+pub fn server_provider() -> Arc<CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 #[cfg(test)]

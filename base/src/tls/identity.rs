@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use super::{
     ALPN, ALPN_HTTP1, BadCertificate, ClientAuth, PeerCertificate, PemSource, PemSources,
-    pem_sources::Labels, provider,
+    pem_sources::Labels, provider, server_provider,
 };
 use crate::tasks::{OnExit, Tasks};
 
@@ -302,7 +302,7 @@ fn server_config(
     labels: &Labels,
 ) -> Result<ServerConfig, Error> {
     let verifier = client_verifier(roots, client_auth, labels)?;
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(server_provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| unusable("TLS 1.3", error))?
         .with_client_cert_verifier(verifier)

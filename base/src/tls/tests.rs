@@ -477,3 +477,23 @@ async fn a_moved_peer_is_found_at_its_alternate_address_which_is_then_tried_firs
         assert!(connector.connect(&old_address).await.is_ok());
     }
 }
+
+#[test]
+fn a_handshake_uses_x25519_without_a_second_hello() {
+    let client = rustls::ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(rustls::RootCertStore::empty())
+        .with_no_client_auth();
+    let name = NAME.try_into().unwrap();
+    let mut hello = Vec::new();
+    rustls::ClientConnection::new(Arc::new(client), name).unwrap().write_tls(&mut hello).unwrap();
+
+    let ca = CertificateAuthority::generate("x").unwrap();
+    let config = identity(&ca, "service").loaded().server(ClientAuth::Optional).unwrap();
+    let mut server = rustls::ServerConnection::new(config).unwrap();
+    server.read_tls(&mut &hello[..]).unwrap();
+    server.process_new_packets().unwrap();
+    assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+}

@@ -62,7 +62,7 @@ fn issue(ca_key: &str, host: &str) -> Result<(rcgen::Certificate, KeyPair), rcge
 pub(super) fn server_config(ca_key: &str, host: &str) -> io::Result<Arc<ServerConfig>> {
     let (certificate, key) = issue(ca_key, host).map_err(io::Error::other)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let provider = boss_base::tls::provider();
+    let provider = boss_base::tls::server_provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
