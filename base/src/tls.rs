@@ -5,6 +5,7 @@
 mod connection_limits;
 mod connections;
 mod connector;
+mod handshake;
 mod identity;
 mod listener;
 mod peer;
@@ -21,6 +22,7 @@ pub use connector::{
     ClientStream, ConnectError, Connector, ExpectedPeer, OutgoingStream, connector,
     is_validity_period_error, refusal,
 };
+pub use handshake::TlsAcceptor;
 pub use identity::{Error, Files, Identity, Pem, Reloaded};
 pub use listener::{Acceptor, Incoming, Limits, Listener, PeerInfo, TlsStream, server_acceptor};
 pub(crate) use peer::hex;
@@ -59,15 +61,6 @@ pub fn provider() -> Arc<CryptoProvider> {
     // rustls prefers P-384, which adds over a millisecond to each connection.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..default_provider() })
-}
-
-/// The crypto provider of a server with a P-256 certificate. It lacks P-384, because rustls would
-/// make every client that supports that group repeat its hello for it.
-#[must_use]
-pub fn server_provider() -> Arc<CryptoProvider> {
-    let mut provider = Arc::unwrap_or_clone(provider());
-    provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
-    Arc::new(provider)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use super::{
     ALPN, ALPN_HTTP1, BadCertificate, ClientAuth, PeerCertificate, PemSource, PemSources,
-    pem_sources::Labels, provider, server_provider,
+    TlsAcceptor, pem_sources::Labels, provider,
 };
 use crate::tasks::{OnExit, Tasks};
 
@@ -91,14 +91,14 @@ struct IdentityInner {
 pub(super) struct LoadedIdentity {
     pem: Pem,
     own: Option<Arc<PeerCertificate>>,
-    servers: Option<ServerConfigs>,
+    servers: Option<Acceptors>,
     client_verifier: Arc<dyn ClientCertVerifier>,
     pub(super) client: Arc<ClientConfig>,
 }
 
-struct ServerConfigs {
-    required: Arc<ServerConfig>,
-    optional: Arc<ServerConfig>,
+struct Acceptors {
+    required: TlsAcceptor,
+    optional: TlsAcceptor,
 }
 
 impl Identity {
@@ -214,9 +214,9 @@ impl LoadedIdentity {
         };
         let client = Arc::new(client_config(&roots, own.as_ref(), labels)?);
         let servers = match &own {
-            Some(own) => Some(ServerConfigs {
-                required: Arc::new(server_config(&roots, own, ClientAuth::Required, labels)?),
-                optional: Arc::new(server_config(&roots, own, ClientAuth::Optional, labels)?),
+            Some(own) => Some(Acceptors {
+                required: acceptor(&roots, own, ClientAuth::Required, labels)?,
+                optional: acceptor(&roots, own, ClientAuth::Optional, labels)?,
             }),
             None => None,
         };
@@ -230,13 +230,13 @@ impl LoadedIdentity {
         })
     }
 
-    /// The server configuration, or `None` if the identity has no certificate.
-    pub(super) fn server(&self, client_auth: ClientAuth) -> Option<Arc<ServerConfig>> {
+    /// The acceptor, or `None` if the identity has no certificate.
+    pub(super) fn server(&self, client_auth: ClientAuth) -> Option<TlsAcceptor> {
         let servers = self.servers.as_ref()?;
-        Some(Arc::clone(match client_auth {
-            ClientAuth::Required => &servers.required,
-            ClientAuth::Optional => &servers.optional,
-        }))
+        Some(match client_auth {
+            ClientAuth::Required => servers.required.clone(),
+            ClientAuth::Optional => servers.optional.clone(),
+        })
     }
 }
 
@@ -295,27 +295,29 @@ fn client_config(
     Ok(config)
 }
 
-fn server_config(
+fn acceptor(
     roots: &Arc<RootCertStore>,
     own: &OwnCertificate,
     client_auth: ClientAuth,
     labels: &Labels,
-) -> Result<ServerConfig, Error> {
+) -> Result<TlsAcceptor, Error> {
     let verifier = client_verifier(roots, client_auth, labels)?;
-    let mut config = ServerConfig::builder_with_provider(server_provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(|error| unusable("TLS 1.3", error))?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(own.chain.clone(), own.key.clone_key())
-        .map_err(|error| unusable(&labels.key, error))?;
-    config.alpn_protocols = match client_auth {
-        ClientAuth::Required => vec![ALPN.to_vec()],
-        ClientAuth::Optional => vec![ALPN.to_vec(), ALPN_HTTP1.to_vec()],
-    };
-    // As for clients, disable resumption so that no session outlives a change of trust.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
+    TlsAcceptor::new(|provider| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|error| unusable("TLS 1.3", error))?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(own.chain.clone(), own.key.clone_key())
+            .map_err(|error| unusable(&labels.key, error))?;
+        config.alpn_protocols = match client_auth {
+            ClientAuth::Required => vec![ALPN.to_vec()],
+            ClientAuth::Optional => vec![ALPN.to_vec(), ALPN_HTTP1.to_vec()],
+        };
+        // As for clients, disable resumption so that no session outlives a change of trust.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    })
 }
 
 fn client_verifier(

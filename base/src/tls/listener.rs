@@ -75,10 +75,10 @@ impl Acceptor {
     /// Performs one handshake, without a timeout.
     pub async fn accept(&self, connection: Connection) -> io::Result<TlsStream> {
         let remote = connection.peer_address()?;
-        let config = self.identity.loaded().server(self.client_auth).ok_or_else(|| {
+        let acceptor = self.identity.loaded().server(self.client_auth).ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidInput, "this identity has no certificate")
         })?;
-        let tls = tokio_rustls::TlsAcceptor::from(config).accept(connection).await?;
+        let tls = acceptor.accept(connection).await?;
         let certificate = peer_certificate(&tls)?;
         let registration = self
             .open

@@ -478,22 +478,31 @@ async fn a_moved_peer_is_found_at_its_alternate_address_which_is_then_tried_firs
     }
 }
 
-#[test]
-fn a_handshake_uses_x25519_without_a_second_hello() {
-    let client = rustls::ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(rustls::RootCertStore::empty())
-        .with_no_client_auth();
-    let name = NAME.try_into().unwrap();
-    let mut hello = Vec::new();
-    rustls::ClientConnection::new(Arc::new(client), name).unwrap().write_tls(&mut hello).unwrap();
-
+#[tokio::test]
+async fn a_server_uses_the_first_key_exchange_group_of_a_client_without_a_second_hello() {
+    use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
     let ca = CertificateAuthority::generate("x").unwrap();
-    let config = identity(&ca, "service").loaded().server(ClientAuth::Optional).unwrap();
-    let mut server = rustls::ServerConnection::new(config).unwrap();
-    server.read_tls(&mut &hello[..]).unwrap();
-    server.process_new_packets().unwrap();
-    assert_eq!(server.handshake_kind(), Some(rustls::HandshakeKind::Full));
-    assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    let service = serve(identity(&ca, "service"), ClientAuth::Optional, limits()).await;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(ca.cert_pem().as_bytes()).unwrap()).unwrap();
+    let supported = provider().kx_groups.clone();
+    assert_eq!(supported[0].name(), X25519);
+    for names in
+        [&[X25519, secp384r1][..], &[secp256r1, secp384r1], &[secp384r1, X25519], &[secp384r1]]
+    {
+        let group = |name: &_| *supported.iter().find(|group| group.name() == *name).unwrap();
+        let kx_groups = names.iter().map(group).collect();
+        let provider = CryptoProvider { kx_groups, ..Arc::unwrap_or_clone(provider()) };
+        let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        let socket = TcpStream::connect(service.address).await.unwrap();
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let stream = connector.connect(NAME.try_into().unwrap(), socket).await.unwrap();
+        let session = stream.get_ref().1;
+        assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), names[0]);
+        assert_eq!(session.handshake_kind(), Some(rustls::HandshakeKind::Full), "{names:?}");
+    }
 }

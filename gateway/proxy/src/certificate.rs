@@ -2,13 +2,13 @@
 
 use std::{fmt, ops::RangeInclusive, sync::Arc};
 
+use boss_base::tls::TlsAcceptor;
 use rustls::{
     ServerConfig,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use tokio_rustls::TlsAcceptor;
 use x509_parser::extensions::GeneralName;
 
 use super::{Cluster, target::normalize_host};
@@ -106,11 +106,14 @@ impl ResolvesServerCert for Resolver {
 
 /// Builds an acceptor for TLS 1.2 and 1.3. A handshake for a name without a certificate fails.
 pub(super) fn acceptor(cluster: Arc<dyn Cluster>) -> TlsAcceptor {
-    let mut config = ServerConfig::builder_with_provider(boss_base::tls::provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
-        .with_no_client_auth()
-        .with_cert_resolver(Arc::new(Resolver(cluster)));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Arc::new(config).into()
+    let resolver = Arc::new(Resolver(cluster));
+    TlsAcceptor::new(|provider| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::<Resolver>::clone(&resolver));
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok::<_, rustls::Error>(config)
+    })
+    .expect("ring supports the default versions")
 }

@@ -14,7 +14,7 @@ use std::{
 use boss_base::{
     net::{Connection, Port},
     tasks::{OnExit, Tasks},
-    tls::Slot,
+    tls::{Slot, TlsAcceptor},
 };
 use hyper::service::service_fn;
 use hyper_util::{rt::TokioIo, server::conn::auto};
@@ -22,7 +22,6 @@ use tokio::{
     io::{AsyncBufReadExt, BufReader},
     time::timeout,
 };
-use tokio_rustls::TlsAcceptor;
 
 use super::{
     Proxy, Scheme, Socket, activity::Activity, certificate, escape::EscapeTargets,

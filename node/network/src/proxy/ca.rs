@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
+use boss_base::tls::TlsAcceptor;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -58,21 +59,22 @@ fn issue(ca_key: &str, host: &str) -> Result<(rcgen::Certificate, KeyPair), rcge
     Ok((params.signed_by(&key, &issuer)?, key))
 }
 
-/// Returns the TLS settings for one connection, with a new certificate for `host`.
-pub(super) fn server_config(ca_key: &str, host: &str) -> io::Result<Arc<ServerConfig>> {
+/// Returns the TLS acceptor for one connection, with a new certificate for `host`.
+pub(super) fn acceptor(ca_key: &str, host: &str) -> io::Result<TlsAcceptor> {
     let (certificate, key) = issue(ca_key, host).map_err(io::Error::other)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let provider = boss_base::tls::server_provider();
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_no_client_auth()
-        .with_single_cert(vec![certificate.der().clone()], key)
-        .map_err(io::Error::other)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(Arc::new(config))
+    TlsAcceptor::new(|provider| {
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate.der().clone()], key.clone_key())
+            .map_err(io::Error::other)?;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use tokio::{
     net::TcpStream,
     time::timeout,
 };
-use tokio_rustls::TlsAcceptor;
 
 use super::{
     ca,
@@ -53,7 +52,7 @@ pub(super) async fn serve(
     }
     match name {
         Some(host) if config.rules.iter().any(|rule| rule.has_host(&host, port)) => {
-            let acceptor = TlsAcceptor::from(ca::server_config(&config.ca_key, &host)?);
+            let acceptor = ca::acceptor(&config.ca_key, &host)?;
             let (reader, writer) = stream.into_split();
             let replayed = tokio::io::join(Cursor::new(received).chain(reader), writer);
             let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(replayed)).await??;
