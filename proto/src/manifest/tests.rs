@@ -171,6 +171,27 @@ fn whole_numbers_can_be_written_in_each_unambiguous_way() {
 }
 
 #[test]
+fn local_tags_and_long_integers_are_read_as_in_release_0_5() {
+    use serde_json::json;
+    for (text, expected) in [
+        ("!str 1", json!("1")),
+        ("!<!str> true", json!("true")),
+        ("!map {é: !seq [!int '1', !float 1, !bool true]}", json!({"é": [1, 1.0, true]})),
+        ("[!null , !binary aGk=, '!str 1']", json!([null, "hi", "!str 1"])),
+        ("!!float 007", json!(7.0)),
+        ("0x1234567890abcdef12", json!("0x1234567890abcdef12")),
+        ("-9_223_372_036_854_775_809", json!("-9_223_372_036_854_775_809")),
+        ("[&a 18446744073709551616, *a]", json!([2f64.powi(64), 2f64.powi(64)])),
+        ("[0xffffffffffffffff, !str 1]", json!([u64::MAX, "1"])),
+        ("{18446744073709551616: !str 1}", json!({"18446744073709551616": "1"})),
+    ] {
+        let documents = yaml::parse_documents(&format!("a: 1\n---\na: {text} # !str\n"));
+        assert_eq!(documents.unwrap(), [json!({"a": 1}), json!({"a": expected})], "{text}");
+    }
+    assert!(matches!(problem("a: !str 1\nb: !Ref c"), Problem::Syntax { line: 2, .. }));
+}
+
+#[test]
 fn base64_can_be_wrapped_across_lines() {
     let text = "apiVersion: boss.dev/v1\nkind: Secret\nmetadata: { name: x }\n\
                 data:\n  a: |\n    aGVs\n    bG8=\n  b: \"aGVs\\r\\nbG8=\"\n";

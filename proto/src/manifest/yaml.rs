@@ -1,7 +1,7 @@
 //! Converts between YAML text and JSON values. Parsing goes through untyped values, because typed
 //! parsing would turn `name: 123` into a string.
 
-mod document;
+mod compatibility;
 
 use std::borrow::Cow;
 
@@ -11,7 +11,6 @@ use serde_saphyr::{
     options::{DuplicateKeyPolicy, NonFiniteFloatPolicy, Options},
 };
 
-use self::document::Document;
 use super::{Error, Problem, json};
 
 /// The maximum number of scalars and brackets that alias expansion may add. Legitimate manifests
@@ -22,9 +21,16 @@ const REPLAYED_EVENTS_MAX: usize = 10_000;
 /// the part before the error may be a truncated document.
 pub(super) fn parse_documents(text: &str) -> Result<Vec<Value>, Error> {
     let text = strip_byte_order_marks(text);
+    parse(&text).or_else(|error| match compatibility::rewrite(&text) {
+        Some(rewritten) => parse(&rewritten),
+        None => Err(error),
+    })
+}
+
+fn parse(text: &str) -> Result<Vec<Value>, Error> {
     let is_json = text.trim_start().starts_with('{');
     // Tools write concatenated JSON objects, which is not valid YAML.
-    let json = is_json.then(|| json::values(&text));
+    let json = is_json.then(|| json::values(text));
     if let Some(Ok(documents)) = json {
         return Ok(documents);
     }
@@ -32,7 +38,7 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Value>, Error> {
     let mut documents = Vec::new();
     for value in serde_saphyr::read_with_options(&mut input, options()) {
         match value {
-            Ok(Document(value)) => documents.push(value),
+            Ok(value) => documents.push(value),
             Err(error) => {
                 let is_stray = message(root_cause(&error)).contains(STRAY_CONTENT_ERROR);
                 return Err(match json {
