@@ -242,11 +242,21 @@ async fn a_late_response_is_not_matched_to_a_later_heartbeat() {
     tokio::select! {
         biased;
         _ = send_heartbeat(&mut peer, 2) => panic!("the response is withheld"),
-        // openraft cancels a heartbeat in the same way, by dropping it.
+        // A timeout cancels a heartbeat in the same way, by dropping it.
         _ = withheld.wait_for(|withheld| *withheld) => {}
     }
     assert_eq!(send_heartbeat(&mut peer, 3).await.unwrap().unwrap(), matched(3));
     assert_eq!(scripted.streams(), 2);
+}
+
+#[tokio::test]
+async fn a_heartbeat_without_a_response_fails_before_an_append_would() {
+    let tasks = Tasks::new();
+    let (_, mut peer) = ScriptedPeer::serve(&[Behavior::Withhold], &tasks).await;
+    let limit = peer.peers.append_timeout / 2;
+    let result = tokio::time::timeout(limit, send_heartbeat(&mut peer, 1)).await;
+    assert!(result.expect("the heartbeat has its own timeout").is_err());
+    assert_eq!(send_heartbeat(&mut peer, 2).await.unwrap().unwrap(), matched(2));
 }
 
 #[tokio::test]
