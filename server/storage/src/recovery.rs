@@ -198,8 +198,10 @@ fn warning_about(
     }
 }
 
+/// A terminating claim still waits, because its pods can use it for as long as they exist.
 fn is_waiting(record: &Record) -> bool {
-    awaits_recovery(Some(record.metadata())) && !record.is_terminating()
+    awaits_recovery(Some(record.metadata()))
+        && !(record.kind() == Kind::Pod && record.is_terminating())
 }
 
 impl Recovery {

@@ -47,6 +47,14 @@ fn a_wake_waits_for_a_claim_that_awaits_recovery() {
 }
 
 #[test]
+fn a_claim_that_is_deleted_while_it_awaits_recovery_still_serves_its_pod() {
+    replay(
+        "deleted-held-claim",
+        "create:0:7721,hibernate:0:0,backup:0:0,restore-cluster:0:0,delete-claim-in-use:0:55999",
+    );
+}
+
+#[test]
 fn a_new_webhook_does_not_keep_a_pod_from_being_restored() {
     replay(
         "new-webhook",
