@@ -4,7 +4,6 @@
 //! that runs [`sample`] on fresh clusters.
 
 use std::{
-    collections::BTreeMap,
     env,
     error::Error,
     fmt, fs,
@@ -13,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use boss_chaos_tests::{binaries, measure::Latencies, proc::load_average};
+use boss_chaos_tests::{binaries, proc::load_average};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -21,6 +20,9 @@ pub use crate::scenarios::sample;
 
 /// A ratio above this is a regression.
 const RATIO_MAX: f64 = 1.1;
+/// Among twenty ratios of a few rounds, noise alone often puts one above the limit. So a regression
+/// is measured again, in up to this many series of rounds, all of which count.
+const SERIES_MAX: usize = 3;
 
 /// The cost of one operation.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -41,15 +43,17 @@ pub struct Comparison {
     current: Vec<Sample>,
 }
 
-/// Runs `rounds` rounds of each build. `release` is the directory with the release's binaries.
+/// Runs `rounds` rounds of each build, and more to confirm a regression. `release` is the directory
+/// with the release's binaries.
 pub fn compare(release: &Path, rounds: usize) -> Result<Comparison, String> {
     let copy_failed = |error| format!("cannot copy the binaries: {error}");
     let release = copy_binaries(|program| Ok(release.join(program))).map_err(copy_failed)?;
     let current = copy_binaries(|program| Ok(binaries::find(program)?)).map_err(copy_failed)?;
     let mut comparison = Comparison::default();
-    for round in 0..rounds {
+    while comparison.is_incomplete(rounds) {
+        let round = comparison.current.len();
         // The order alternates, so that a drift of the machine's speed affects both builds alike.
-        for is_release in [round % 2 == 0, round % 2 != 0] {
+        for is_release in [round.is_multiple_of(2), !round.is_multiple_of(2)] {
             if is_release {
                 comparison.release.push(run_round("the release", release.path())?);
             } else {
@@ -93,36 +97,55 @@ impl Comparison {
     /// Whether any operation takes over 10% more time or CPU time than in the release.
     #[must_use]
     pub fn has_regression(&self) -> bool {
-        self.rows().any(|(_, release, current)| is_regression(release, current))
+        self.rows().any(|row| row.is_regression())
     }
 
-    /// The median costs of each operation: in the release, and in this build.
-    fn rows(&self) -> impl Iterator<Item = (&str, Cost, Cost)> {
-        let release = medians(&self.release);
-        let current = medians(&self.current);
-        let names = self.current.first().into_iter().flatten().map(|(name, _)| name.as_str());
-        names.filter_map(move |name| Some((name, *release.get(name)?, *current.get(name)?)))
+    /// Whether to run another round, if a series has `rounds` of them.
+    fn is_incomplete(&self, rounds: usize) -> bool {
+        let done = self.current.len();
+        done == 0
+            || !done.is_multiple_of(rounds)
+            || (done < rounds * SERIES_MAX && self.has_regression())
+    }
+
+    fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        self.current.first().into_iter().flatten().filter_map(|(name, _)| self.row(name))
+    }
+
+    fn row<'a>(&self, name: &'a str) -> Option<Row<'a>> {
+        let cost = |sample: &Sample| sample.iter().find(|row| row.0 == name).map(|row| row.1);
+        let pairs = self.release.iter().zip(&self.current);
+        let pairs = pairs.map(|(release, current)| cost(release).zip(cost(current)));
+        let pairs: Vec<(Cost, Cost)> = pairs.collect::<Option<_>>()?;
+        let median = |value: fn(Cost, Cost) -> f64| {
+            let mut values: Vec<f64> = pairs.iter().map(|pair| value(pair.0, pair.1)).collect();
+            values.sort_by(f64::total_cmp);
+            values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
+        };
+        Some(Row {
+            name,
+            release: Duration::from_secs_f64(median(|release, _| release.time.as_secs_f64())),
+            current: Duration::from_secs_f64(median(|_, current| current.time.as_secs_f64())),
+            time_ratio: median(|release, current| current.time.div_duration_f64(release.time)),
+            cpu_ratio: median(|release, current| current.cpu.div_duration_f64(release.cpu)),
+        })
     }
 }
 
-fn medians(rounds: &[Sample]) -> BTreeMap<&str, Cost> {
-    let mut costs = BTreeMap::<&str, Vec<Cost>>::new();
-    for (name, cost) in rounds.iter().flatten() {
-        costs.entry(name).or_default().push(*cost);
+/// The medians of one operation. Ratios are taken within each round, because the speed of a shared
+/// machine changes between rounds by more than the limit.
+struct Row<'a> {
+    name: &'a str,
+    release: Duration,
+    current: Duration,
+    time_ratio: f64,
+    cpu_ratio: f64,
+}
+
+impl Row<'_> {
+    fn is_regression(&self) -> bool {
+        self.time_ratio > RATIO_MAX || self.cpu_ratio > RATIO_MAX
     }
-    let median = |costs: &[Cost]| Cost {
-        time: Latencies::new(costs.iter().map(|cost| cost.time).collect()).percentile(50),
-        cpu: Latencies::new(costs.iter().map(|cost| cost.cpu).collect()).percentile(50),
-    };
-    costs.into_iter().map(|(name, costs)| (name, median(&costs))).collect()
-}
-
-fn ratios(release: Cost, current: Cost) -> [f64; 2] {
-    [current.time.div_duration_f64(release.time), current.cpu.div_duration_f64(release.cpu)]
-}
-
-fn is_regression(release: Cost, current: Cost) -> bool {
-    ratios(release, current).iter().any(|ratio| *ratio > RATIO_MAX)
 }
 
 impl fmt::Display for Comparison {
@@ -131,13 +154,12 @@ impl fmt::Display for Comparison {
         writeln!(f, "Medians of {rounds} rounds; load average {}\n", load_average())?;
         writeln!(f, "| Operation | Release | This build | Time ratio | CPU ratio |")?;
         writeln!(f, "|---|---|---|---|---|")?;
-        for (name, release, current) in self.rows() {
-            let [time, cpu] = ratios(release, current);
-            let mark = if is_regression(release, current) { " (regression)" } else { "" };
+        for row in self.rows() {
+            let mark = if row.is_regression() { " (regression)" } else { "" };
+            let Row { name, release, current, time_ratio, cpu_ratio } = row;
             writeln!(
                 f,
-                "| {name}{mark} | {:.1?} | {:.1?} | {time:.2} | {cpu:.2} |",
-                release.time, current.time
+                "| {name}{mark} | {release:.1?} | {current:.1?} | {time_ratio:.2} | {cpu_ratio:.2} |"
             )?;
         }
         Ok(())
@@ -165,5 +187,23 @@ mod tests {
         let more_cpu = against_release(&[(100, 120); 3]);
         assert!(more_cpu.has_regression());
         assert!(more_cpu.to_string().contains("(regression) | 100.0ms | 100.0ms | 1.00 | 1.20 |"));
+    }
+
+    #[test]
+    fn a_machine_that_slows_down_within_a_round_shows_no_regression() {
+        let release = rounds(&[(100, 100), (100, 100), (150, 150)]);
+        let current = rounds(&[(100, 100), (150, 150), (150, 150)]);
+        assert!(!Comparison { release, current }.has_regression());
+    }
+
+    #[test]
+    fn a_regression_is_measured_in_three_series_and_its_absence_in_one() {
+        for (cost, expected) in [(100, 5), (120, 15)] {
+            let after = |count| Comparison {
+                release: rounds(&vec![(100, 100); count]),
+                current: rounds(&vec![(cost, cost); count]),
+            };
+            assert_eq!((0..20).find(|count| !after(*count).is_incomplete(5)), Some(expected));
+        }
     }
 }

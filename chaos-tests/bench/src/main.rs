@@ -52,7 +52,7 @@ enum Benchmark {
         /// The directory with the release's binaries, built with the same profile.
         #[arg(long, value_name = "DIR")]
         release: PathBuf,
-        /// Rounds of each build.
+        /// Rounds of each build. A regression is confirmed with up to three times as many.
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
         rounds: u8,
     },
