@@ -193,7 +193,7 @@ fmt:
 	$(CARGO) fmt --all -- --check
 	$(CARGO) fmt --manifest-path node/wasm/Cargo.toml -- --check
 
-# Check all that is not Rust, or ONLY one part: layers, security, python, javascript or console.
+# Check all that is not Rust, or ONLY one part: layers, features, security, python, javascript or console.
 lint:
 	./.ci/lint $(ONLY)
 
