@@ -14,9 +14,11 @@ use tokio::time::Instant;
 
 use crate::snapshots::apply;
 
-/// Holds 64 MiB until the kernel ends the loop, after one second of CPU time.
-const WORK: &str =
-    "busybox dd if=/dev/zero bs=64M count=1 | (ulimit -t 1; while :; do :; done); true";
+/// Holds 64 MiB while a loop takes one second of CPU time. `ulimit -t` counts clock ticks, and on a
+/// busy machine would end the loop up to a fifth early.
+const WORK: &str = "busybox dd if=/dev/zero bs=64M count=1 | \
+    until read -r _ _ _ _ _ _ _ _ _ _ _ _ _ user system _ </proc/self/stat; \
+    [ $((user + system)) -ge 100 ]; do :; done";
 const TENANT: [&str; 2] = [
     "kind: Namespace\nmetadata: {name: team}",
     "kind: RoleBinding\nmetadata: {name: eve, namespace: team}\n\
@@ -53,8 +55,7 @@ fn request(namespace: &str) -> v1::GetUsageRequest {
 /// Waits until the namespace has the usage of exactly `runs` runs of [`WORK`].
 async fn wait_for_runs(cluster: &Cluster, namespace: &str, runs: u32) -> v1::NamespaceUsage {
     let client = cluster.client(1);
-    // The kernel checks the limit in clock ticks, which are imprecise on a busy machine.
-    let cpu_seconds = f64::from(runs) - 0.3..f64::from(runs) + 0.7;
+    let cpu_seconds = f64::from(runs) - 0.1..f64::from(runs) + 0.7;
     let is_recorded = async || {
         let report = client.usage_report(request(namespace)).await;
         let usage = report.map_err(|error| error.to_string())?.items.pop().unwrap_or_default();
