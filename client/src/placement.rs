@@ -57,6 +57,17 @@ impl Client {
         .await
     }
 
+    /// Returns why pods of the node could not move while these nodes are cordoned, by their uid.
+    pub(crate) async fn plan_moves(
+        &self,
+        request: v1::PlanMovesRequest,
+    ) -> Result<v1::PlanMovesResponse, Error> {
+        self.unary(request, |channel, request| async move {
+            PlacementClient::new(channel).plan_moves(request).await
+        })
+        .await
+    }
+
     /// Explains how each node scores for a pod now, and what would make the pod fit. Without the
     /// permission to list nodes, only a summary is returned.
     pub async fn explain_placement(

@@ -32,7 +32,7 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
         ..NodeDrain::default()
     };
     let drains = nodes.iter().map(|node| match args.cordon.dry_run.is_enabled() {
-        true => session.client.run_drain(node, &request, time, true, &print),
+        true => session.client.dry_run_drain(node, &nodes, &request, time, &print),
         false => session.client.drain(node, &request, &print),
     });
     let results = terminal::with_spinner("draining", join_all(drains)).await;

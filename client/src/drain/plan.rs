@@ -8,7 +8,7 @@ use boss_proto::{
     lifetime::unix_ms,
     object::Resource,
     pod_restart,
-    v1::{Node, NodeDrain, Pod},
+    v1::{Node, NodeDrain, PlanMovesRequest, Pod},
 };
 
 use super::{Judgement, Options, is_movable, targets::Targets};
@@ -83,16 +83,44 @@ pub(super) fn uid_of(pod: &Pod) -> &str {
 }
 
 impl Client {
-    /// Returns what a drain would do with each pod of the node, assuming that another schedulable
-    /// node, or a new one of a node group, accepts those that can move.
+    /// Returns what a drain would do with each pod of the node. It assumes that a new node of a node
+    /// group would accept those that can move.
     pub async fn plan_drain(
         &self,
         node: &str,
         request: &NodeDrain,
     ) -> Result<Vec<(Pod, Step)>, Error> {
+        Box::pin(self.plan_drain_among(node, &[node.to_owned()], request, &|_| {})).await
+    }
+
+    /// Like `plan_drain`, while all of `drained` are cordoned. Reports why a pod cannot move.
+    pub(super) async fn plan_drain_among(
+        &self,
+        node: &str,
+        drained: &[String],
+        request: &NodeDrain,
+        warn: &(dyn Fn(String) + Sync),
+    ) -> Result<Vec<(Pod, Step)>, Error> {
         let mut steps = self.drain_steps(node, request).await?;
-        if self.targets(node, request).await == Targets::Absent {
-            steps.iter_mut().for_each(|(pod, step)| *step = Step::Judge(judge(pod, request)));
+        match self.targets(drained, request).await {
+            Targets::Absent => {
+                steps.iter_mut().for_each(|(pod, step)| *step = Step::Judge(judge(pod, request)));
+            }
+            Targets::Present => {
+                let query = PlanMovesRequest {
+                    node_name: node.to_owned(),
+                    cordoned_nodes: drained.to_vec(),
+                };
+                // Older servers cannot tell, and the user may lack the permission.
+                let obstacles = self.plan_moves(query).await.unwrap_or_default().obstacles;
+                for (pod, step) in steps.iter_mut().filter(|(_, step)| *step == Step::Move) {
+                    if let Some(obstacle) = obstacles.get(uid_of(pod)) {
+                        warn(format!("warning: cannot move {}: {obstacle}", key_of(pod)));
+                        *step = Step::Judge(judge(pod, request));
+                    }
+                }
+            }
+            Targets::Joining | Targets::Possible => {}
         }
         Ok(steps)
     }

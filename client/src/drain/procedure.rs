@@ -30,6 +30,8 @@ pub type Report<'a> = &'a (dyn Fn(NodeDrainMessage) + Send + Sync);
 pub(super) struct Drain<'a> {
     pub(super) client: &'a Client,
     pub(super) node: &'a str,
+    /// The other nodes that a dry run treats as cordoned.
+    pub(super) others: &'a [String],
     pub(super) request: &'a NodeDrain,
     pub(super) is_dry_run: bool,
     /// On the client's monotonic clock.
@@ -85,12 +87,28 @@ impl Client {
         report: Report<'a>,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         let deadline = self.clock().monotonic().saturating_add(time);
-        let drain = Drain { client: self, node, request, is_dry_run, deadline, report };
+        let drain =
+            Drain { client: self, node, others: &[], request, is_dry_run, deadline, report };
         if request.best_effort && !is_dry_run {
             Box::pin(drain.evacuate(time))
         } else {
             Box::pin(drain.run())
         }
+    }
+
+    /// Reports what a drain would do if it ran together with those of the `others`.
+    pub fn dry_run_drain<'a>(
+        &'a self,
+        node: &'a str,
+        others: &'a [String],
+        request: &'a NodeDrain,
+        time: Duration,
+        report: Report<'a>,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        let deadline = self.clock().monotonic().saturating_add(time);
+        Box::pin(
+            Drain { client: self, node, others, request, is_dry_run: true, deadline, report }.run(),
+        )
     }
 }
 
@@ -165,9 +183,14 @@ impl Drain<'_> {
     }
 
     async fn steps(&self) -> Result<Vec<(Pod, Step)>, Failure> {
+        let drained = [self.others, &[self.node.to_owned()]].concat();
+        let warn = |warning| self.note(warning);
         loop {
             let steps = match self.is_dry_run {
-                true => Box::pin(self.client.plan_drain(self.node, self.request)).await,
+                true => {
+                    Box::pin(self.client.plan_drain_among(self.node, &drained, self.request, &warn))
+                        .await
+                }
                 false => Box::pin(self.client.drain_steps(self.node, self.request)).await,
             };
             match steps {

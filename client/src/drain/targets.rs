@@ -18,7 +18,7 @@ use crate::Client;
 /// How long a group may take to start a machine, and its node to become schedulable once it is Ready.
 const GROWTH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The nodes besides the drained one.
+/// The nodes besides the drained ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Targets {
     /// One is schedulable, or the user may not list them.
@@ -31,10 +31,10 @@ pub(super) enum Targets {
 }
 
 impl Client {
-    pub(super) async fn targets(&self, node: &str, request: &NodeDrain) -> Targets {
+    pub(super) async fn targets(&self, drained: &[String], request: &NodeDrain) -> Targets {
         let is_target = |other: &Node| {
             is_ready(other)
-                && !has_name_in(other, &[node.to_owned()])
+                && !has_name_in(other, drained)
                 && other.spec.iter().all(|spec| !spec.unschedulable)
         };
         let nodes = self.api::<Node>("").list().await;
@@ -68,7 +68,7 @@ impl Drain<'_> {
         let now = || self.client.clock().monotonic();
         let mut deadline = None;
         loop {
-            match self.client.targets(self.node, self.request).await {
+            match self.client.targets(&[self.node.to_owned()], self.request).await {
                 Targets::Present => return,
                 Targets::Absent if deadline.is_none() => return,
                 Targets::Joining if deadline.is_some() => deadline = Some(now() + GROWTH_TIMEOUT),

@@ -145,6 +145,8 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Placement/Explain", permission("get")),
     // The permission is on pods. The position of one pod requires `get` instead.
     ("/boss.v1.Placement/ListQueue", permission("list")),
+    // On nodes, and on the pods of all namespaces.
+    ("/boss.v1.Placement/PlanMoves", permission("list")),
     // On the pods of the namespace.
     ("/boss.v1.LifecycleEvents/List", permission("list")),
     // Node names and messages are included only for callers who may list nodes.
@@ -607,6 +609,7 @@ mod tests {
             "/boss.v1.Sandboxes/ConfirmMembership",
             "/boss.v1.Placement/Explain",
             "/boss.v1.Placement/ListQueue",
+            "/boss.v1.Placement/PlanMoves",
             "/boss.v1.LifecycleEvents/List",
             "/boss.v1.SandboxClasses/List",
             "/boss.v1.Discovery/ListCustomResources",

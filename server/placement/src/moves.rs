@@ -29,8 +29,8 @@ use boss_server_controller::{
 use boss_server_objects::scan::scan;
 
 pub(super) use self::hibernation::hibernate_victim;
-pub(crate) use self::memory_pressure::MemoryPressure;
 use self::plan::{MoveStep, Note};
+pub(crate) use self::{memory_pressure::MemoryPressure, restore::successor};
 use crate::place_on_create::PlaceOnCreate;
 
 /// The maximum number of pods acted on in a round, so that other writes can interleave.

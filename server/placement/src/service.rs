@@ -2,6 +2,7 @@
 //! the sandbox classes.
 
 mod explain;
+mod plan_moves;
 mod queue;
 
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use boss_proto::{
     v1::{
         ExplainPlacementRequest, ExplainPlacementResponse, ListQueueRequest, ListQueueResponse,
         ListSandboxClassesRequest, ListSandboxClassesResponse, NodeVerdict, PlacementTerms,
-        PodReference,
+        PlanMovesRequest, PlanMovesResponse, PodReference,
         placement_server::{Placement, PlacementServer},
         sandbox_classes_server::{SandboxClasses, SandboxClassesServer},
     },
@@ -36,7 +37,8 @@ const NODES_MAX: usize = 1_000;
 /// Returns the services `boss.v1.Placement` and `boss.v1.SandboxClasses`.
 #[must_use]
 pub fn routes(reads: Reads, clock: Arc<dyn Clock>) -> Routes {
-    let service = PlacementService { reads, queue: Arc::new(QueueCache::new(clock)) };
+    let service =
+        PlacementService { reads, queue: Arc::new(QueueCache::new(Arc::clone(&clock))), clock };
     let placement = PlacementServer::new(service.clone());
     let classes = SandboxClassesServer::new(service);
     Routes::default()
@@ -49,6 +51,7 @@ pub fn routes(reads: Reads, clock: Arc<dyn Clock>) -> Routes {
 struct PlacementService {
     reads: Reads,
     queue: Arc<QueueCache>,
+    clock: Arc<dyn Clock>,
 }
 
 impl PlacementService {
@@ -122,6 +125,14 @@ impl Placement for PlacementService {
     ) -> Result<Response<ListQueueResponse>, Status> {
         let identity = Identity::from_request(&request)?;
         Ok(Response::new(self.waiting_pods(&identity, request.get_ref()).await?))
+    }
+
+    async fn plan_moves(
+        &self,
+        request: Request<PlanMovesRequest>,
+    ) -> Result<Response<PlanMovesResponse>, Status> {
+        let identity = Identity::from_request(&request)?;
+        Ok(Response::new(self.move_obstacles(&identity, request.get_ref()).await?))
     }
 
     async fn explain(

@@ -47,6 +47,12 @@ pub enum Verdict {
     Rejected(Vec<Rejected>),
 }
 
+/// Returns a function that explains why a pod has no node to move to while these are cordoned.
+pub fn drain_obstacles(view: &View, cordoned: &[String]) -> impl FnMut(&Record) -> Option<String> {
+    let mut cluster = Cluster::from_view(view);
+    move |pod| super::moves::drain_obstacle(&mut cluster, pod, cordoned)
+}
+
 /// Evaluates all nodes for a pod as if it were unbound.
 #[must_use]
 pub fn explain(view: &View, pod: &Arc<Record>) -> Explanation {

@@ -118,6 +118,23 @@ pub(super) fn choose_target(
     })
 }
 
+/// Explains why no node outside `cordoned` could even store the pod while it waits for room.
+pub(super) fn drain_obstacle(
+    cluster: &mut Cluster,
+    record: &Record,
+    cordoned: &[String],
+) -> Option<String> {
+    let pod = record.pod()?;
+    let spec = hibernation::without_compute(pod.spec.as_ref()?);
+    let is_eligible = |name: &str| cordoned.iter().all(|other| other != name);
+    let no_fit = best_target(cluster, record, pod, &spec, is_eligible).err()?;
+    Some(if no_fit.rejected.is_empty() {
+        "no other node is left".to_owned()
+    } else {
+        no_fit.message()
+    })
+}
+
 /// Returns the best node for a pod that its own cannot restore, among those not tried yet.
 pub(super) fn choose_fallback(cluster: &mut Cluster, record: &Record) -> Option<NodeName> {
     let pod = record.pod()?;

@@ -177,3 +177,32 @@ async fn a_drain_queues_no_sandbox_whose_budget_allows_no_disruption() {
     let output = bossctl.run(&["drain", &source]).await;
     assert_eq!((output.code, node_of(&large).await), (6, source), "{output:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_fails_where_the_drain_does() {
+    let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+    let Some(cluster) = cluster(spec, |_| ()).await else { return };
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    let assert_blocked = async |nodes: &[&str], cause: &str| {
+        for options in [&["drain", "--dry-run"][..], &["drain"]] {
+            let output = bossctl.run(&[options, nodes].concat()).await;
+            assert!(output.code == 6 && output.stderr.contains(cause), "{options:?}: {output:?}");
+        }
+        bossctl.succeed(&["uncordon", "node-1", "node-2"]).await;
+    };
+    let sandbox = start(&client, counter("agent")).await;
+    let source = node_of(&sandbox).await;
+    assert_blocked(&["node-1", "node-2"], "agent needs --force").await;
+
+    bossctl.succeed(&["label", "namespace", "default", "boss.dev/enforce=restricted"]).await;
+    assert_blocked(&[&source], "runAsNonRoot").await;
+    bossctl.succeed(&["label", "namespace", "default", "boss.dev/enforce-"]).await;
+
+    bossctl.succeed(&["label", "node", &source, "disk=ssd"]).await;
+    let mut pinned = counter("pinned");
+    pinned.spec.as_mut().unwrap().node_selector.insert("disk".to_owned(), "ssd".to_owned());
+    start(&client, pinned).await;
+    let plan = bossctl.succeed(&["drain", &source, "--dry-run", "--force"]).await;
+    assert!(plan.contains("pods/agent moved") && !plan.contains("pods/pinned moved"), "{plan}");
+    assert_blocked(&[&source], "pinned needs --force").await;
+}

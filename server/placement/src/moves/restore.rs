@@ -21,7 +21,7 @@ use crate::place_on_create::PlaceOnCreate;
 const SEARCH_INTERVAL_MS: u64 = 2_000;
 
 /// Builds the pod that continues `old`.
-pub(super) fn successor(view: &View, old: &Pod, now_ms: u64) -> Pod {
+pub(crate) fn successor(view: &View, old: &Pod, now_ms: u64) -> Pod {
     let mut successor = plan::successor(old, now_ms);
     hibernation::legacy::write_all(&mut successor, &inherited_progress(view, old));
     successor
