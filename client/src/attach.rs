@@ -1,8 +1,12 @@
 //! Attaches to the main program of a pod. The program keeps running when no client is attached.
 
-use boss_proto::v1::{
-    self, attach_request::Body as RequestBody, attach_response::Body as ResponseBody,
-    pods_client::PodsClient,
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    v1::{
+        self, attach_request::Body as RequestBody, attach_response::Body as ResponseBody,
+        pods_client::PodsClient,
+    },
 };
 
 use crate::{
@@ -66,10 +70,11 @@ impl Client {
         usage: Usage,
         start: v1::AttachStart,
     ) -> Result<Attached, Error> {
+        let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         let first = v1::AttachRequest { body: Some(RequestBody::Start(start)) };
         let send =
             |connection, request| async move { PodsClient::new(connection).attach(request).await };
-        let stream = self.open_bidi_on(usage, first, send).await?;
+        let stream = self.open_bidi_on(usage, Some(&pod), first, send).await?;
         Ok(Attached { stream, position: Position::default() })
     }
 }

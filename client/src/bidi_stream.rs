@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use boss_proto::streams::TOO_MANY_CONNECTIONS;
-use tokio::sync::mpsc;
+use boss_proto::{key::Key, streams::TOO_MANY_CONNECTIONS};
+use futures_util::future::BoxFuture;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, sleep_until, timeout_at},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -30,6 +34,7 @@ impl Client {
     /// between streams.
     pub(crate) async fn open_bidi<Q, A, F, Fut>(
         &self,
+        pod: &Key,
         first: Q,
         send: F,
     ) -> Result<BidiStream<Q, A>, Error>
@@ -38,15 +43,16 @@ impl Client {
         F: Fn(Connection, Request<ReceiverStream<Q>>) -> Fut,
         Fut: Future<Output = Result<Response<Streaming<A>>, Status>>,
     {
-        self.open_bidi_on(Usage::Sending, first, send).await
+        self.open_bidi_on(Usage::Sending, Some(pod), first, send).await
     }
 
     /// Opens a bidirectional stream, waiting for a busy node until the overall deadline. It retries
     /// only if the operation has certainly not started. Keep-alive pings detect a server that dies
-    /// meanwhile.
+    /// meanwhile. The deadline starts again after a temporary pause of `pod`.
     pub(crate) async fn open_bidi_on<Q, A, F, Fut>(
         &self,
         usage: Usage,
+        pod: Option<&Key>,
         first: Q,
         send: F,
     ) -> Result<BidiStream<Q, A>, Error>
@@ -59,7 +65,7 @@ impl Client {
         let mut attempts_left = shared.servers.len();
         let mut renewed = false;
         let overall = self.overall_deadline();
-        let deadline = self.clock().boottime().saturating_add(overall);
+        let mut deadline = self.clock().boottime().saturating_add(overall);
         let mut is_slow = false;
         loop {
             let sent_at = self.clock().boottime();
@@ -70,14 +76,18 @@ impl Client {
             let mut request = Request::new(ReceiverStream::new(messages));
             server.sign(&shared.credential, &mut request);
             let opened = Box::pin(send(server.connection(), request));
-            let status = match tokio::time::timeout(deadline.saturating_sub(sent_at), opened).await
-            {
-                Ok(Ok(response)) => {
+            let result = tokio::select! {
+                biased;
+                result = opened => Some(result),
+                () = self.wait_for_deadline(&mut deadline, pod) => None,
+            };
+            let status = match result {
+                Some(Ok(response)) => {
                     shared.warn_from_metadata(response.metadata());
                     return Ok(BidiStream { requests, responses: response.into_inner() });
                 }
-                Ok(Err(status)) => status,
-                Err(_elapsed) => {
+                Some(Err(status)) => status,
+                None => {
                     shared.servers.fail_over(&server);
                     return Err(Error::Timeout(Detail::new(format!(
                         "the node did not respond within {overall:?}, so the request was cancelled"
@@ -109,7 +119,7 @@ impl Client {
                 AttemptError::Refused {
                     error: Error::Overloaded(_), retry_after: delay, ..
                 } if has_time(delay) => {
-                    tokio::time::sleep(BUSY_BACKOFF.max(*delay)).await;
+                    sleep(BUSY_BACKOFF.max(*delay)).await;
                     continue;
                 }
                 // The server timed out waiting for the node, which may have lost its session
@@ -120,7 +130,17 @@ impl Client {
                     retry_after: delay,
                 } if is_slow && has_time(delay) => {
                     shared.servers.fail_over(&server);
-                    tokio::time::sleep(BUSY_BACKOFF.max(*delay)).await;
+                    sleep(BUSY_BACKOFF.max(*delay)).await;
+                    continue;
+                }
+                // The pause has begun just before the call reached the node.
+                AttemptError::Refused { error: Error::Unavailable(_), retry: true, .. }
+                    if attempts_left == 1
+                        && has_time(&Duration::ZERO)
+                        && let Some(pod) = pod
+                        && self.is_paused_temporarily(pod).await =>
+                {
+                    sleep(BUSY_BACKOFF).await;
                     continue;
                 }
                 AttemptError::NotReached { .. } => true,
@@ -133,5 +153,29 @@ impl Client {
             }
             shared.servers.fail_over(&server);
         }
+    }
+
+    /// Resolves at the deadline, which it postpones for as long as the pod is paused temporarily.
+    fn wait_for_deadline<'a>(
+        &'a self,
+        deadline: &'a mut Duration,
+        pod: Option<&'a Key>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            loop {
+                let remaining = deadline.saturating_sub(self.clock().boottime());
+                // Unlike an addition, this cannot overflow.
+                let end = sleep(remaining).deadline();
+                sleep(remaining / 2).await;
+                match pod {
+                    Some(pod)
+                        if timeout_at(end, self.is_paused_temporarily(pod)).await == Ok(true) =>
+                    {
+                        *deadline = self.clock().boottime().saturating_add(self.overall_deadline());
+                    }
+                    _ => return sleep_until(end).await,
+                }
+            }
+        })
     }
 }

@@ -1,9 +1,13 @@
 //! Copies files into or out of a pod's sandbox as tar streams. The caller reads and writes the
 //! local files.
 
-use boss_proto::v1::{
-    self, copy_request::Body as RequestBody, copy_response::Body as ResponseBody,
-    pods_client::PodsClient,
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    v1::{
+        self, copy_request::Body as RequestBody, copy_response::Body as ResponseBody,
+        pods_client::PodsClient,
+    },
 };
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -56,9 +60,10 @@ impl Copy {
 impl Client {
     /// Copies files out of a pod's sandbox, or into it.
     pub async fn copy(&self, start: v1::CopyStart) -> Result<Copy, Error> {
+        let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         let first = v1::CopyRequest { body: Some(RequestBody::Start(start)) };
         let send =
             |connection, request| async move { PodsClient::new(connection).copy(request).await };
-        Ok(Copy(self.open_bidi(first, send).await?))
+        Ok(Copy(self.open_bidi(&pod, first, send).await?))
     }
 }

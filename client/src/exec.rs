@@ -1,9 +1,13 @@
 //! Runs a command in a pod's sandbox over a bidirectional stream. Retries never start the command
 //! twice.
 
-use boss_proto::v1::{
-    self, exec_request::Body as RequestBody, exec_response::Body as ResponseBody,
-    pods_client::PodsClient,
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    v1::{
+        self, exec_request::Body as RequestBody, exec_response::Body as ResponseBody,
+        pods_client::PodsClient,
+    },
 };
 use tonic::Streaming;
 
@@ -97,6 +101,7 @@ impl Client {
     }
 
     pub(crate) async fn exec_on(&self, usage: Usage, start: v1::ExecStart) -> Result<Exec, Error> {
+        let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         let has_options = start.options.is_some();
         let start = if has_options {
             RequestBody::StartWithOptions(start)
@@ -106,7 +111,8 @@ impl Client {
         let first = v1::ExecRequest { body: Some(start) };
         let send =
             |connection, request| async move { PodsClient::new(connection).exec(request).await };
-        let opened = self.open_bidi_on(usage, first, send).await.map_err(|error| match error {
+        let opened = self.open_bidi_on(usage, Some(&pod), first, send).await;
+        let opened = opened.map_err(|error| match error {
             Error::Invalid { field, .. } if has_options && field == "start" => {
                 Error::Precondition(Detail::new(
                     "the server is too old to support exec options: upgrade it, or omit them",

@@ -5,6 +5,8 @@ mod responses;
 use std::{future::poll_fn, sync::Arc};
 
 use boss_proto::{
+    key::Key,
+    kind::Kind,
     limits::EXEC_MESSAGE_BYTES_MAX,
     streams::FLOW_CONTROL_HEADER,
     v1::{self, pods_client::PodsClient, port_forward_request::Body as RequestBody},
@@ -84,6 +86,10 @@ impl Client {
         &self,
         first: RequestBody,
     ) -> Result<(PortInput, PortOutput), Error> {
+        let pod = match &first {
+            RequestBody::Start(start) => Some(Key::new(Kind::Pod, &*start.namespace, &*start.name)),
+            _ => None,
+        };
         let first = v1::PortForwardRequest { body: Some(first) };
         let send = |connection, mut request: Request<_>| async move {
             let (name, value) = FLOW_CONTROL_HEADER;
@@ -92,7 +98,7 @@ impl Client {
         };
         let servers = &self.shared().servers;
         let BidiStream { requests, responses: mut messages } =
-            self.open_bidi_on(servers.port_forward_usage(), first, send).await?;
+            self.open_bidi_on(servers.port_forward_usage(), pod.as_ref(), first, send).await?;
         // The first message confirms the connection, or reports that nothing listens on the port.
         let connected = messages.message().await.map_err(|status| Error::from_status(&status))?;
         let connected = connected.ok_or_else(|| {

@@ -133,7 +133,7 @@ impl ReverseForward {
                     let request = request.map(|_| message.clone());
                     async move { PodsClient::new(connection).reverse_forward(request).await }
                 };
-                let error = match client.open_bidi_on(Usage::Receiving, (), send).await {
+                let error = match client.open_bidi_on(Usage::Receiving, None, (), send).await {
                     Ok(stream) => return Ok(Box::new(stream.responses)),
                     Err(error) => Error::from(error),
                 };

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 use crate::{
     features::Feature,
+    inodes::{self, Cause},
     intent::{PodPhase, RunState, SandboxState, words},
     lifetime::{HIBERNATED_CONDITION, RESUMED_CONDITION},
     v1::{Container, Pod, PodHibernationStatus, PodMove, PodMoveRequest, PodSpec, Resources},
@@ -94,6 +95,14 @@ impl Availability {
             }
         }
     }
+}
+
+/// Whether the pod is paused for a move, or because it could not keep running. Its users did not ask
+/// for that, so their calls wait.
+#[must_use]
+pub fn is_paused_temporarily(pod: &Pod) -> bool {
+    Availability::of(pod) != Availability::Available
+        && (active_move(pod).is_some() || inodes::automatic_cause(pod) == Some(Cause::Eviction))
 }
 
 /// Returns the pod's desired state, or `None` for a value from a newer release.

@@ -251,6 +251,9 @@ pub const LOG_LINE_BYTES_MAX: usize = 16 * 1024;
 pub const LOG_BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a program's input or output in one message.
 pub const EXEC_MESSAGE_BYTES_MAX: usize = 64 * 1024;
+/// The most input or output of an exec that can be in flight between a server and a monitor. Its
+/// sender keeps that much, to send it again after a hibernation.
+pub const EXEC_IN_FLIGHT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The maximum total size of an exec's environment variables and working directory. Monitors of
 /// earlier releases can also be sent a command line of this size, counting the terminating zero byte
 /// of each argument.

@@ -3,6 +3,7 @@
 
 mod drains;
 mod long;
+mod pauses;
 mod stopped;
 
 use boss_chaos_tests::{

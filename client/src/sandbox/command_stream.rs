@@ -242,7 +242,7 @@ async fn connect(
     handle: &CommandHandle,
     open_request: OpenRequest,
 ) -> Result<(Box<v1::Command>, Responses), Error> {
-    let outage = OutageRetry::new(&handle.sandbox);
+    let mut outage = OutageRetry::new(&handle.sandbox);
     loop {
         match open(handle, &open_request).await {
             Ok(opened) => return Ok(opened),
@@ -264,7 +264,12 @@ impl<'a> OutageRetry<'a> {
 
     /// Waits before the next attempt. Fails if the error is permanent, the deadline has passed, or
     /// the pod reports an infrastructure failure.
-    pub(super) async fn wait_or_fail(&self, cause: ApiError) -> Result<(), Error> {
+    pub(super) async fn wait_or_fail(&mut self, cause: ApiError) -> Result<(), Error> {
+        let Sandbox { client, key, .. } = self.sandbox;
+        // A server holds the request during a pause, which is no outage.
+        if matches!(cause, ApiError::Timeout(_)) && client.is_paused_temporarily(key).await {
+            *self = Self::new(self.sandbox);
+        }
         let error = self.sandbox.explain(cause.clone().into()).await;
         let is_outage = error.is_transient() && !matches!(cause, ApiError::Overloaded(_));
         if !is_outage || self.sandbox.client.clock().monotonic() >= self.deadline {

@@ -283,7 +283,8 @@ impl Files {
         let send = |connection, request| async move {
             FilesClient::new(connection).operate(request).await
         };
-        match self.sandbox.client.open_bidi_on(usage, first, send).await.map(Box::new) {
+        let Sandbox { client, key, .. } = &self.sandbox;
+        match client.open_bidi_on(usage, Some(key), first, send).await.map(Box::new) {
             Ok(stream) => Ok(FileCall { stream, has_ended: false }),
             Err(error) => Err(self.sandbox.explain(error.into()).await),
         }
@@ -381,7 +382,7 @@ impl SftpInput {
 
 impl FileWatch {
     /// Returns the next change. Cancel-safe. A watch does not reconnect, because it would miss
-    /// changes.
+    /// changes. After a move, or a hibernation that Boss has chosen, it continues with `Overflow`.
     ///
     /// # Errors
     /// [`Error::FileNotFound`] when the directory is removed; [`Error::NotRunning`] when the container stops.

@@ -53,7 +53,7 @@ impl Sandbox {
             FilesClient::new(connection).operate(request).await
         };
         let BidiStream { requests: sender, responses: mut receiver } =
-            self.client.open_bidi(first, send).await?;
+            self.client.open_bidi(&self.key, first, send).await?;
         let requests = async {
             let mut frames = Frames::new(reader, FRAME_BYTES_MAX);
             while let Ok(request) = frames.next::<v1::FileRequest>().await {

@@ -1,12 +1,28 @@
 //! Hibernates and wakes a pod, and moves it to another node.
 
 use boss_proto::{
-    hibernation::Location,
+    hibernation::{Availability, Location},
+    key::Key,
     v1::{self, sandboxes_client::SandboxesClient},
 };
+use futures_util::future::BoxFuture;
 
-use super::{Error, Sandbox};
-use crate::client::malformed_response;
+use super::{Error, Sandbox, commands};
+use crate::{Client, client::malformed_response};
+
+impl Client {
+    /// Whether the pod is paused for a move or to make room. False if the server cannot tell.
+    pub(crate) fn is_paused_temporarily<'a>(&'a self, pod: &'a Key) -> BoxFuture<'a, bool> {
+        let request =
+            v1::GetPauseRequest { namespace: pod.namespace.clone(), name: pod.name.clone() };
+        let send = |connection, request| async move {
+            commands::client(connection).get_pause(request).await
+        };
+        Box::pin(
+            async move { self.unary(request, send).await.is_ok_and(|pause| pause.is_temporary) },
+        )
+    }
+}
 
 impl Sandbox {
     /// Saves the pod's memory to disk, ends its processes, and frees its CPU and memory requests. A
@@ -64,6 +80,13 @@ impl Sandbox {
         let send =
             |channel, request| async move { SandboxesClient::new(channel).wake(request).await };
         self.pod_of(self.operation_client().await?.write(build_request, send).await?)
+    }
+
+    /// Waits until the sandbox is neither hibernated nor moving, and does not wake it.
+    pub(super) async fn wait_until_available(&self, known: &v1::Pod) -> Result<v1::Pod, Error> {
+        let if_available =
+            |pod: &v1::Pod| (Availability::of(pod) == Availability::Available).then(|| pod.clone());
+        Box::pin(self.watch_until(known, if_available)).await
     }
 
     pub(super) fn pod_of(&self, response: v1::SandboxResponse) -> Result<v1::Pod, Error> {

@@ -2,6 +2,7 @@
 //! into a sandbox. The gateway handles those too, so images need no E2B agent.
 
 mod build;
+mod changes;
 mod connect;
 mod create;
 mod download;

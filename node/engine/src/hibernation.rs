@@ -8,7 +8,7 @@ mod space;
 mod status;
 mod stopped;
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use boss_node_services::{
     Residence,
@@ -23,7 +23,7 @@ use boss_proto::{
 };
 use boss_sandbox::{
     SandboxId,
-    checkpoint::Checkpoint,
+    checkpoint::{Checkpoint, KEEPS_EXECS},
     files::{self, Exit, ExitKind},
 };
 
@@ -226,6 +226,14 @@ impl Engine {
             let _guard = lock.await;
             let save = async {
                 quota.reserve(&*runtime, &ids, &reply).await?;
+                let keeps_execs =
+                    desired.as_deref().is_some_and(hibernation::is_paused_temporarily);
+                for dir in ids.iter().filter_map(|id| runtime.description().dir(id)) {
+                    let marker = dir.join(KEEPS_EXECS);
+                    // Without the marker, an exec ends with an error.
+                    let _ =
+                        if keeps_execs { fs::write(marker, "") } else { fs::remove_file(marker) };
+                }
                 let saved = match &ids[..] {
                     [id] => runtime.hibernate(id).await,
                     ids => runtime.hibernate_pod(ids).await,

@@ -28,6 +28,9 @@ pub const DIRECTORY: &str = "checkpoint";
 pub const TEMPORARY: &str = "temporary-checkpoint";
 /// The name, in a sandbox's directory, of a checkpoint that is being taken for a snapshot.
 pub const SNAPSHOT: &str = "snapshot-checkpoint";
+/// The marker, in a sandbox's directory, with which its execs wait for their callers after a
+/// hibernation. Without it, they get a hangup.
+pub const KEEPS_EXECS: &str = "keeps-execs";
 const COMPLETE: &str = "complete";
 const CLAIMED: &str = "claimed";
 const SYNCED: &str = "synced";

@@ -32,6 +32,9 @@ pub struct Open {
     pub linger: Option<Duration>,
     /// Whether to detach as soon as the process has started.
     pub detach: bool,
+    /// The ID of an exec whose caller may return after a hibernation. Without `start`, this request
+    /// is that return. Earlier monitors ignore it, and choose the ID themselves.
+    pub resume_id: String,
 }
 
 /// A process to start.
@@ -67,6 +70,12 @@ impl Open {
     #[must_use]
     pub fn attach(id: &str, offset: Option<u64>) -> Self {
         Self { id: id.to_owned(), offset, ..Self::default() }
+    }
+
+    /// Returns whether the caller of an exec returns after a hibernation.
+    #[must_use]
+    pub fn is_resume(&self) -> bool {
+        !self.resume_id.is_empty() && self.start.is_none()
     }
 
     /// Returns whether the request is for the main process.

@@ -6,7 +6,9 @@ mod copy;
 mod exec_options;
 mod files;
 mod node_calls;
+mod pauses;
 mod port_forward;
+mod resumable_exec;
 mod reverse;
 mod webhooks;
 
@@ -134,7 +136,7 @@ impl Pods for PodsService {
             ) => Some(start),
             _ => None,
         });
-        let mut start = start.await?;
+        let mut start = ExecStart { resume_id: String::new(), ..start.await? };
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         // Arguments may be secrets.
         let program = start.command.first().map_or("", String::as_str);
@@ -509,7 +511,11 @@ impl PodsService {
     where
         P: Purpose<Request = ExecStart, ToNode = ExecRequest, FromNode = ExecResponse>,
     {
-        if start.session.is_empty() || !start.terminal {
+        let is_background = start.options.as_ref().is_some_and(|options| options.background);
+        if start.session.is_empty() && !is_background {
+            return resumable_exec::start::<P>(self, authorized, start, input).await;
+        }
+        if !start.terminal {
             return self.open::<P>(authorized, start, input).await;
         }
         let AuthorizedPod { access, pod, node, holder } = authorized;

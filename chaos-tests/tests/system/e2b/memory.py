@@ -3,10 +3,21 @@
 import json
 import os
 import subprocess
+import time
 import unittest
 
 import e2b
 from e2b_code_interpreter import Sandbox
+
+
+def evict(box):
+    """Hibernates a sandbox as Boss does to make room."""
+    bossctl, pod = os.environ["BOSSCTL"], f"pod/{box.sandbox_id}"
+    metadata = json.loads(subprocess.check_output([bossctl, "get", pod, "-o", "json"]))["metadata"]
+    mark = {"boss.dev/automatic-hibernation": f"Eviction/{metadata['uid']}/{metadata['generation'] + 1}"}
+    patch = {"metadata": {"annotations": mark}, "spec": {"runState": "Hibernated"}}
+    subprocess.check_output([bossctl, "patch", pod, "-p", json.dumps(patch)])
+    subprocess.check_output([bossctl, "wait", pod, "--for=jsonpath={.status.sandboxState}=Hibernated", "--timeout=60s"])
 
 
 class Memory(unittest.TestCase):
@@ -37,22 +48,27 @@ class Memory(unittest.TestCase):
     def test_a_sandbox_that_boss_has_hibernated_counts_as_running(self):
         box = Sandbox.create()
         self.addCleanup(box.kill)
-
-        def evict():
-            bossctl, pod = os.environ["BOSSCTL"], f"pod/{box.sandbox_id}"
-            metadata = json.loads(subprocess.check_output([bossctl, "get", pod, "-o", "json"]))["metadata"]
-            mark = {"boss.dev/automatic-hibernation": f"Eviction/{metadata['uid']}/{metadata['generation'] + 1}"}
-            patch = {"metadata": {"annotations": mark}, "spec": {"runState": "Hibernated"}}
-            subprocess.check_output([bossctl, "patch", pod, "-p", json.dumps(patch)])
-            subprocess.check_output([bossctl, "wait", pod, "--for=jsonpath={.status.sandboxState}=Hibernated", "--timeout=60s"])
-
-        evict()
+        evict(box)
         self.assertEqual(box.get_info().state, e2b.SandboxState.RUNNING)
         box.set_timeout(900)
         box.create_snapshot()
-        evict()
+        evict(box)
         self.assertTrue(box.pause())
         self.assertEqual(box.get_info().state, e2b.SandboxState.PAUSED)
+
+    def test_a_watch_reports_the_changes_right_after_such_a_hibernation(self):
+        box = Sandbox.create()
+        self.addCleanup(box.kill)
+        box.commands.run("mkdir -p watched/sub; touch watched/sub/old")
+        watch = box.files.watch_dir("watched", recursive=True)
+        evict(box)
+        box.commands.run("mv watched/sub/old watched/new")
+        events: dict[str, e2b.FilesystemEventType] = {}
+        deadline = time.monotonic() + 60
+        while len(events) < 2 and time.monotonic() < deadline:
+            events |= {event.name: event.type for event in watch.get_new_events()}
+        self.assertEqual(events.pop("new"), e2b.FilesystemEventType.CREATE)
+        self.assertEqual(list(events), ["sub/old"])
 
     def test_a_sandbox_that_pauses_by_itself_frees_its_memory(self):
         for auto_resume in (False, True):

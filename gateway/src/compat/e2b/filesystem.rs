@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    Problem, Reply, SandboxRequest,
+    Problem, Reply, SandboxRequest, changes,
     connect::{self, Messages},
     files::{make_dir, remove, rename},
     retry::retry,
@@ -74,12 +74,8 @@ pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> 
             entries.map(|all| json!({ "entries": all.iter().map(entry).collect::<Vec<_>>() }))
         }
         "WatchDir" | "CreateWatcher" => {
-            let watch = retry(|| files.watch(&path, request.recursive))
-                .await
-                .map_err(Problem::in_sandbox)?;
-            let changes = stream::unfold(watch, |mut watch| async move {
-                Some((watch.next().await.map_err(Problem::in_sandbox), watch))
-            });
+            let changes = Box::pin(changes::watch(files.clone(), path.clone(), request.recursive));
+            let changes = changes.await.map_err(Problem::in_sandbox)?.map_err(Problem::in_sandbox);
             let directory = request.include_entry.then_some(path);
             let events = changes.map(move |change| event(change?, directory.as_deref()));
             if method == "WatchDir" {

@@ -32,6 +32,9 @@ pub struct Record {
     pub pid: u32,
     /// The size of the output so far, including discarded output.
     pub output_bytes: u64,
+    /// The size of the input that the caller of an exec has sent so far.
+    #[serde(default)]
+    pub input_bytes: u64,
     /// The outcome, or `None` while the command runs.
     pub end: Option<CommandOutcome>,
 }
@@ -93,7 +96,7 @@ impl Record {
             None => ((!is_running).then(CommandOutcome::lost), output::length(dir)?),
         };
         let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Some(Self { id, spec, started_at_us, pid, output_bytes, end }))
+        Ok(Some(Self { id, spec, started_at_us, pid, input_bytes: 0, output_bytes, end }))
     }
 
     /// Returns the start time, reading only the first line.

@@ -220,7 +220,8 @@ impl Processes {
         }
         self.table[MAIN].stdio.output.is_resumable = now < self.resumable_until;
         for process in &mut self.table {
-            if process.clients.receive(&mut process.stdio, buffer, server, now) {
+            if process.clients.receive(&mut process.record, &mut process.stdio, buffer, server, now)
+            {
                 process.abandon(programs);
             }
             process.advance(buffer, programs, has_sandbox_exited);

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     guest::{Error, forward, record_outcome, shorten, skipped_notice, trace_process},
+    hibernation::until_awake,
     router::ContainerStream,
 };
 
@@ -37,6 +38,10 @@ impl ExecStream {
             self.start.session.clear();
             outcome = self.open(&*guest).await;
         }
+        // Any other end may only be the hibernation, after which the program continues.
+        if !matches!(outcome, Ok(Some(Outcome::Exited(_)))) {
+            until_awake(&self.index, &self.sandbox.id.uid.as_str().into()).await;
+        }
         match outcome.map_err(|error| Error::from_guest(&self.sandbox.container, error))? {
             Some(outcome) => self.finish(outcome).await,
             None => Ok(()),
@@ -46,7 +51,8 @@ impl ExecStream {
     /// Returns `None` if the caller's connection to a session was lost, since it may reconnect.
     async fn open(&mut self, guest: &dyn Guest) -> Result<Option<Outcome>, guest::Error> {
         let name = self.start.session.as_str();
-        let has_id = !name.is_empty();
+        let is_resume = !name.is_empty() && !self.start.resume_id.is_empty();
+        let has_id = !name.is_empty() && !is_resume;
         let terminal = self.start.terminal;
         let disconnected = &CancellationToken::new();
         let input = stream::unfold(&mut self.input, move |requests| async move {
@@ -73,7 +79,13 @@ impl ExecStream {
         let mut open = request(&self.start);
         let span = trace_process(&self.sandbox, &mut open);
         let running = guest.open(open, Io { input: input.boxed(), output });
-        let forwarding = forward(received, &self.output, move |output| response(output, has_id));
+        let forwarding = forward(received, &self.output, move |output| match output {
+            guest::Output::Record(record) if is_resume => Some(v1::ExecResponse {
+                input_offset: Some(record.input_bytes),
+                ..Default::default()
+            }),
+            output => response(output, has_id),
+        });
         let process_io = async { tokio::join!(running, forwarding).0 };
         if let Some(outcome) = disconnected.run_until_cancelled(process_io).await {
             record_outcome(span, &outcome);
@@ -150,9 +162,15 @@ fn request(start: &v1::ExecStart) -> Open {
     {
         spec.env.insert(0, format!("TERM={term}"));
     }
+    let resume_id = start.resume_id.clone();
     if start.session.is_empty() {
         let detach = start.options.as_ref().is_some_and(|options| options.background);
-        return Open { detach, linger: (!detach).then_some(Duration::ZERO), ..Open::exec(spec) };
+        let linger = (!detach).then_some(Duration::ZERO);
+        return Open { detach, linger, resume_id, ..Open::exec(spec) };
+    }
+    if !resume_id.is_empty() {
+        let attach = Open::attach(&start.session, start.after);
+        return Open { is_starter: true, linger: Some(Duration::ZERO), resume_id, ..attach };
     }
     let keep_seconds = if start.keep_seconds == 0 { KEEP_SECONDS } else { start.keep_seconds };
     Open {

@@ -9,7 +9,11 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep},
 };
 
-use super::{StreamContext, hibernation::while_awake, router::unknown_path};
+use super::{
+    StreamContext,
+    hibernation::{Hold, while_awake},
+    router::unknown_path,
+};
 use crate::{reverse_ports::Lease, sandbox_index::SandboxIndex};
 
 /// The interval at which a failed listener is retried.
@@ -37,7 +41,10 @@ pub(super) async fn serve(call: Incoming, context: &StreamContext) {
         };
         let Ok(stream) = call.accept() else { return };
         let _busy = index.busy(&pod);
-        return while_awake(index, &pod, async { drop(stream.bridge(connection).await) }).await;
+        return while_awake(index, &pod, Hold::All, async {
+            drop(stream.bridge(connection).await)
+        })
+        .await;
     }
     let mut lease = ports.lease(&pod, port, owner);
     if lease.is_err() {

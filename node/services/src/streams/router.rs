@@ -25,13 +25,14 @@ use super::{
     commands,
     exec::ExecStream,
     files, follow, guest,
+    hibernation::{Hold, while_awake},
     images::ImageStream,
     latest,
     logs::LogStream,
     network, ports, profile, records, reverse, tunnel, udp,
     usage::UsageStream,
 };
-use crate::{builds::Builds, sandbox::Sandbox, snapshots};
+use crate::{builds::Builds, sandbox::Sandbox, sandbox_index::SandboxIndex, snapshots};
 
 /// The routes of the calls that need the pod's processes or files.
 const ROUTES_INTO_SANDBOX: [&str; 8] = [
@@ -118,9 +119,12 @@ pub(super) fn route(name: &str) -> Option<Route> {
 /// Admits and serves one call. The future is dropped when the tunnel ends.
 pub(super) async fn serve(call: Incoming, context: &StreamContext) {
     let mut segments = call.path().split('/').skip(1);
-    let enters_sandbox = segments.next().is_some_and(|name| ROUTES_INTO_SANDBOX.contains(&name));
+    let name = segments.next().unwrap_or_default();
+    let enters_sandbox = ROUTES_INTO_SANDBOX.contains(&name);
+    let hold =
+        if matches!(name, Exec::NAME | ExecWithOptions::NAME) { Hold::Start } else { Hold::All };
     let pod = Uid::from(segments.next().filter(|_| enters_sandbox).unwrap_or_default());
-    super::hibernation::while_awake(&context.index, &pod, dispatch(call, context)).await;
+    while_awake(&context.index, &pod, hold, dispatch(call, context)).await;
 }
 
 async fn dispatch(call: Incoming, context: &StreamContext) {
@@ -161,6 +165,7 @@ pub(super) fn unknown_path() -> Refusal {
 /// A stream to the latest sandbox of a container.
 pub(super) struct ContainerStream<P: Purpose> {
     pub(super) start: P::Request,
+    pub(super) index: SandboxIndex,
     pub(super) sandbox: Sandbox,
     pub(super) input: Input<P>,
     pub(super) output: Output<P>,
@@ -177,7 +182,7 @@ impl<P: Purpose> ContainerStream<P> {
         let index = call.context.index.clone();
         let sandbox = latest(&index, call.pod_uid.clone(), container(&start))?;
         let (input, output) = call.channels.split();
-        let work = box_handler(run(Self { start, sandbox, input, output }));
+        let work = box_handler(run(Self { start, index: index.clone(), sandbox, input, output }));
         let uid = Uid::from(call.pod_uid);
         Ok(Box::pin(async move {
             let _busy = index.wake(&uid).await?;

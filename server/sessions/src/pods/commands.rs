@@ -6,14 +6,16 @@ use std::time::Duration;
 use boss_client::tunnel::{Frames, frame_message};
 use boss_proto::{
     commands::{MAIN_PROCESS_ID, is_process_id},
+    key::Key,
+    kind::Kind,
     limits::{
         COMMAND_ID_LEN_MAX, COMMAND_INPUT_BYTES_MAX, COMMAND_LABELS_BYTES_MAX, REQUEST_BYTES_MAX,
     },
     v1::{
         Command, CommandResponse, CommandSpec, ContainerRef, ControlCommandRequest,
-        ControlCommandResponse, FollowCommandRequest, GetCommandRequest, ListCommandsRequest,
-        NodeCommandRequest, NodeCommandResponse, StartCommandRequest,
-        command_response::Body as ResponseBody, commands_server::Commands,
+        ControlCommandResponse, FollowCommandRequest, GetCommandRequest, GetPauseRequest,
+        GetPauseResponse, ListCommandsRequest, NodeCommandRequest, NodeCommandResponse,
+        StartCommandRequest, command_response::Body as ResponseBody, commands_server::Commands,
         node_command_request::Body as NodeRequestBody,
         node_command_response::Body as NodeResponseBody,
     },
@@ -108,6 +110,19 @@ impl Commands for PodsService {
         );
         let missing = || Error::Unavailable("the node sent no command record".to_owned());
         Ok(Response::new(records.try_next().await?.ok_or_else(missing)?))
+    }
+
+    async fn get_pause(
+        &self,
+        request: Request<GetPauseRequest>,
+    ) -> Result<Response<GetPauseResponse>, Status> {
+        let GetPauseRequest { namespace, name } = request.get_ref();
+        let pod = Key::new(Kind::Pod, &**namespace, &**name);
+        Subject::set(&request, |_| pod.to_string());
+        let caller = Caller::from_request(&request)?;
+        Ok(Response::new(GetPauseResponse {
+            is_temporary: self.is_paused_temporarily(caller, pod).await?,
+        }))
     }
 
     async fn list(

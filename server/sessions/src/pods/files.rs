@@ -8,22 +8,24 @@ use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,
     streams::Archive,
     v1::{
-        FileRequest, FileResponse, FileStart, file_request::Body as RequestBody,
-        file_response::Body as ResponseBody, file_start::Operation, files_server::Files,
+        FileEvent, FileRequest, FileResponse, FileStart, file_event::Type,
+        file_request::Body as RequestBody, file_response::Body as ResponseBody,
+        file_start::Operation, files_server::Files,
     },
 };
 use boss_server_access::{audit::Subject, error::Error};
 use bytes::Bytes;
 use futures_util::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Caller, PodsService, ResponseStream, after_start, exec_options,
+    AuthorizedPod, Caller, PodsService, ResponseStream, after_start, exec_options,
     node_calls::{failure_to_status, interrupted, pod_of},
+    pauses::Pauses,
     read_start,
 };
 
@@ -79,10 +81,27 @@ impl Files for PodsService {
             });
             return Ok(Response::new(responses.boxed()));
         }
+        let is_watch = start.operation() == Operation::Watch;
+        let pauses = is_watch.then(|| Pauses::new(self, &authorized, &container));
+        let mut responses = self.call_files(&authorized, &start, contents).await?;
+        if let Some(pauses) = pauses {
+            responses = continue_watch(pauses, start, responses);
+        }
+        Ok(self.while_authorized(authorized, responses))
+    }
+}
+
+impl PodsService {
+    async fn call_files(
+        &self,
+        authorized: &AuthorizedPod,
+        start: &FileStart,
+        contents: BoxStream<'static, FileRequest>,
+    ) -> Result<ResponseStream<FileResponse>, Status> {
         // Do not pass the start message as `head`, which may be delivered twice.
         let (reader, writer) =
-            tokio::io::split(self.call_node(&authorized, "files", Bytes::new()).await?);
-        let sending = Box::pin(send(writer, frame_message(&start), contents));
+            tokio::io::split(self.call_node(authorized, "files", Bytes::new()).await?);
+        let sending = Box::pin(send(writer, frame_message(start), contents));
         let frames = Frames::new(reader, 2 * EXEC_MESSAGE_BYTES_MAX);
         let responses = stream::try_unfold(Some((frames, sending)), |state| async move {
             let Some((mut frames, mut sending)) = state else { return Ok(None) };
@@ -96,8 +115,44 @@ impl Files for PodsService {
                 _ => Ok(Some((response, Some((frames, sending))))),
             }
         });
-        Ok(self.while_authorized(authorized, responses.boxed()))
+        Ok(responses.boxed())
     }
+}
+
+/// Starts a watch again after each pause, and tells the caller that it may have missed events.
+fn continue_watch(
+    pauses: Pauses,
+    start: FileStart,
+    responses: ResponseStream<FileResponse>,
+) -> ResponseStream<FileResponse> {
+    let state = (pauses, start, responses, false);
+    let responses =
+        stream::try_unfold(state, |(mut pauses, start, mut responses, has_begun)| async move {
+            let mut result = responses.try_next().await;
+            while result.is_err()
+                && let Some(authorized) = Box::pin(pauses.wait_for_end()).await
+            {
+                let no_input = stream::pending().boxed();
+                let Ok(next) = pauses.service().call_files(&authorized, &start, no_input).await
+                else {
+                    continue;
+                };
+                responses = next;
+                result = responses.try_next().await;
+                // The first response confirms the watch.
+                if has_begun
+                    && let Ok(Some(FileResponse { body: Some(body @ ResponseBody::Info(_)) })) =
+                        &mut result
+                {
+                    *body = ResponseBody::Event(FileEvent {
+                        path: String::new(),
+                        r#type: Type::Overflow.into(),
+                    });
+                }
+            }
+            Ok(result?.map(|response| (response, (pauses, start, responses, true))))
+        });
+    responses.boxed()
 }
 
 /// Writes the start and the contents to the node. Never resolves: if the node stops reading, its

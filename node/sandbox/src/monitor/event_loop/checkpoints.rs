@@ -73,8 +73,14 @@ impl EventLoop<'_> {
         self.drain(&mut buffer);
         self.server.notify_log_followers();
         let outputs: Vec<_> = self.pipes.iter().map(|pipe| (pipe.stream, &pipe.file)).collect();
-        let processes =
-            self.processes.save(&outputs, &mut self.programs, container, &mut buffer)?;
+        let is_hibernation = request.purpose == Purpose::Hibernation;
+        let processes = self.processes.save(
+            &outputs,
+            &mut self.programs,
+            container,
+            is_hibernation,
+            &mut buffer,
+        )?;
         let describe = |output| SavedStdio::describe([(Stream::Stdout, output)], None, container);
         let released = self.programs.released().iter().map(describe).collect::<io::Result<_>>()?;
 

@@ -6,7 +6,7 @@ use boss_proto::limits::COMMAND_UNREAD_INPUT_BYTES_MAX;
 use rustix::event::PollFd;
 
 use super::{client::Client, stdio::Stdio};
-use crate::{commands::record::Record, monitor::control::Server};
+use crate::{attach::AttachFrame, commands::record::Record, monitor::control::Server};
 
 /// How long a process keeps waiting for a starter that has lost its connection.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +39,16 @@ impl Clients {
         self.attached.is_empty()
     }
 
+    /// Keeps a restored exec, and its output from `offset`, for its caller until `deadline`.
+    pub(super) fn await_owner(&mut self, offset: u64, deadline: Duration) {
+        self.expected_starter = Some((offset, deadline));
+        self.expires_at = Some(deadline);
+    }
+
+    pub(super) fn is_awaiting_owner(&self) -> bool {
+        self.expires_at.is_some()
+    }
+
     pub(super) fn has_starter(&self) -> bool {
         self.attached.iter().any(|client| client.is_starter)
     }
@@ -62,6 +72,7 @@ impl Clients {
     /// once if the process has been without an owner for too long.
     pub(super) fn receive(
         &mut self,
+        record: &mut Record,
         stdio: &mut Stdio,
         buffer: &mut [u8],
         server: &Server,
@@ -72,7 +83,14 @@ impl Clients {
             // Input that was sent just before a detach is still delivered.
             let unread_max = if is_connected { 0 } else { COMMAND_UNREAD_INPUT_BYTES_MAX };
             if stdio.unread_input_bytes() <= unread_max {
-                while client.receive(buffer, |frame| stdio.apply(frame)) && !is_connected {}
+                let is_owner = client.is_owner;
+                let mut apply = |frame: AttachFrame| {
+                    if is_owner && let AttachFrame::Input(bytes) = &frame {
+                        record.input_bytes += bytes.len() as u64;
+                    }
+                    stdio.apply(frame);
+                };
+                while client.receive(buffer, &mut apply) && !is_connected {}
             }
             if !is_connected && client.is_starter && self.linger != Some(Duration::ZERO) {
                 let timeout = self.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);

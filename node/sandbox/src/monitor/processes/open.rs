@@ -37,7 +37,17 @@ impl Processes {
         client: Client,
         context: &mut Context<'_>,
     ) -> Result<(), Refusal> {
-        if request.id.is_empty() && request.start.is_some() {
+        if request.is_resume() {
+            let can_resume = |process: &mut Process| {
+                process.clients.is_awaiting_owner()
+                    && request.offset >= Some(process.stdio.output.oldest())
+            };
+            if !self.get(&request.id).is_some_and(can_resume) {
+                return Err(self.not_found(&request.id, false));
+            }
+        } else if !request.resume_id.is_empty() {
+            request.id.clone_from(&request.resume_id);
+        } else if request.id.is_empty() && request.start.is_some() {
             self.last_generated_id = time::unix_micros().max(self.last_generated_id + 1);
             request.id = format!("exec-{:x}", self.last_generated_id);
         }
@@ -114,6 +124,7 @@ impl Processes {
             // The variables may be secrets, and the caller did not ask for them to be recorded.
             process.record.spec.env.clear();
             process.stdio.output.retains_recent = true;
+            process.stdio.output.retains_in_flight = !request.resume_id.is_empty();
         }
         process.launch(start, context.plan, context.programs);
         if process.pid().is_none() && context.programs.is_main_exiting() {
@@ -187,7 +198,10 @@ fn attach(process: &mut Process, request: &Open, mut client: Client) {
     client.is_late = process.is_main() && !(process.clients.is_awaited() && is_expected);
     // Attaching to an exec or a command does not change its lifetime.
     client.is_owner = request.linger.is_some()
-        && (request.start.is_some() || process.is_session() || process.is_main());
+        && (request.start.is_some()
+            || request.is_resume()
+            || process.is_session()
+            || process.is_main());
     if client.is_owner {
         process.clients.linger = request.linger;
     }

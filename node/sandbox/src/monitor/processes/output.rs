@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use boss_proto::limits::COMMAND_OUTPUT_BYTES_KEPT;
+use boss_proto::limits::{COMMAND_OUTPUT_BYTES_KEPT, EXEC_IN_FLIGHT_BYTES_MAX};
 
 use crate::{
     commands::output::{CHUNK_BYTES_MAX, Chunk, Reader, Writer},
@@ -38,6 +38,8 @@ pub(super) struct Output {
     end: u64,
     /// Whether to retain `earlier`.
     pub(super) is_resumable: bool,
+    /// Whether to retain in `earlier` what may still be on its way to the starter.
+    pub(super) retains_in_flight: bool,
     /// Whether to retain recent output even if no client is attached.
     pub(super) retains_recent: bool,
     pub(super) disk: Option<Writer>,
@@ -101,10 +103,13 @@ impl Output {
         let needed = |offset: Option<u64>, bytes_max| {
             offset.unwrap_or(self.end).max(self.end.saturating_sub(bytes_max))
         };
+        let in_flight = starter
+            .filter(|_| self.retains_in_flight)
+            .map(|offset| offset.saturating_sub(EXEC_IN_FLIGHT_BYTES_MAX as u64));
         let starter = needed(starter.filter(|_| self.disk.is_none()), STARTER_BYTES_MAX);
         let recent = needed(self.retains_recent.then_some(0), RECENT_BYTES);
         let first = needed(reader, READER_BYTES_MAX).min(starter).min(recent);
-        let oldest = needed(self.is_resumable.then_some(0), RESUMABLE_BYTES);
+        let oldest = needed(self.is_resumable.then_some(0).or(in_flight), RESUMABLE_BYTES);
         let count = index_of(&self.chunks, first);
         self.earlier.extend(self.chunks.drain(..count));
         let excess = self.earlier.len().saturating_sub(RESUMABLE_CHUNKS_MAX);

@@ -104,7 +104,8 @@ impl Process {
 
     /// Returns whether the process has finished, and no caller can resume it to get its exit.
     pub(super) fn is_retired(&self) -> bool {
-        self.record.end.is_some() && (self.clients.is_released || !self.is_session())
+        let is_resumable = self.is_session() || self.clients.is_awaiting_owner();
+        self.record.end.is_some() && (self.clients.is_released || !is_resumable)
     }
 
     /// Returns whether the record has neither a PID nor an outcome yet.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MAIN, Processes, process::Process, stdio::Stdio};
 use crate::{
+    checkpoint::KEEPS_EXECS,
     commands::record::Record,
     files::Plan,
     logs::record::Stream,
@@ -23,6 +24,9 @@ use crate::{
         time,
     },
 };
+
+/// How long a restored exec waits for its caller: enough for an election.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running process of the table.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,6 +42,9 @@ pub(in crate::monitor) struct SavedProcess {
     /// Whether a client may reconnect and ask for the output that it has missed.
     #[serde(default)]
     is_resumable: bool,
+    /// Whether it is an exec whose caller returns after the restore.
+    #[serde(default)]
+    awaits_caller: bool,
     linger: Option<Duration>,
     /// The time that is left until its timeout.
     timeout: Option<Duration>,
@@ -63,13 +70,17 @@ impl Processes {
         main_outputs: &[(Stream, &File)],
         programs: &mut Programs,
         container: StreamOwner<'_>,
+        is_hibernation: bool,
         buffer: &mut [u8],
     ) -> io::Result<Vec<SavedProcess>> {
+        let keeps_execs = is_hibernation && self.dir.with_file_name(KEEPS_EXECS).exists();
         let mut saved = Vec::new();
         for process in &mut self.table {
             process.stdio.read_buffered(buffer);
             process.finish_if_exited(buffer, programs);
             if process.record.end.is_some() {
+                // The checkpoint will not have the exit.
+                process.clients.send(&process.record, &mut process.stdio);
                 continue;
             }
             take_back_input(&mut process.stdio)?;
@@ -77,7 +88,7 @@ impl Processes {
             let outputs = ends.outputs.iter().map(|(stream, file)| (*stream, file));
             let outputs = outputs.chain(main_outputs.iter().copied().filter(|_| process.is_main()));
             let stdio = SavedStdio::describe(outputs, ends.input.as_ref(), container)?;
-            saved.push(describe(process, stdio));
+            saved.push(describe(process, stdio, keeps_execs));
         }
         Ok(saved)
     }
@@ -121,14 +132,20 @@ impl Processes {
         let sandbox_pid = saved.record.pid;
         process.child = saved.mark.map(|mark| Launched { pid, mark, sandbox_pid, relay: None });
         process.stdio.output.start_at(start_offset(&saved));
+        if saved.awaits_caller {
+            process.stdio.output.retains_in_flight = true;
+            process.clients.await_owner(start_offset(&saved), time::boottime() + RESUME_TIMEOUT);
+        }
         restore_buffers(&mut process.stdio, saved);
         self.table.push(process);
         self.update_lock();
     }
 }
 
-fn describe(process: &mut Process, stdio: SavedStdio) -> SavedProcess {
+fn describe(process: &mut Process, stdio: SavedStdio, keeps_execs: bool) -> SavedProcess {
     let output = &process.stdio.output;
+    let has_caller = process.clients.linger.is_some() && !process.clients.is_released;
+    let awaits_caller = keeps_execs && output.retains_in_flight && has_caller;
     SavedProcess {
         record: Record { output_bytes: output.end(), ..process.record.clone() },
         stdio,
@@ -137,12 +154,13 @@ fn describe(process: &mut Process, stdio: SavedStdio) -> SavedProcess {
         is_internal: process.is_internal,
         is_ssh_session: process.is_ssh_session,
         is_resumable: output.is_resumable,
+        awaits_caller,
         linger: process.clients.linger,
         timeout: process.timeout_at.map(|deadline| deadline.saturating_sub(time::boottime())),
         unread_input: process.stdio.unread_input.iter().copied().collect(),
         is_input_complete: process.stdio.is_input_complete,
         recent_output: output
-            .since(output.start())
+            .since(if awaits_caller { output.oldest() } else { output.start() })
             .map(|chunk| (chunk.stream, chunk.data))
             .collect(),
         screen: process.stdio.screen.as_mut().map(|screen| screen.render().unwrap_or_default()),

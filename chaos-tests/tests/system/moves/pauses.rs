@@ -1,0 +1,144 @@
+//! Tests that a move, or a hibernation that Boss has chosen, only delays the calls into a sandbox.
+
+use std::{cell::Cell, time::Duration};
+
+use boss_chaos_tests::{
+    bossctl_run::{Bossctl, RunningCommand},
+    cluster::{Cluster, Spec},
+    moves::counter,
+    snapshots::shell,
+    wait,
+};
+use boss_client::sandbox::{Command, Event, Process};
+
+use super::node_of;
+use crate::hibernation::{cluster, large_counter, start};
+
+const MIB: usize = 1 << 20;
+
+async fn two_nodes() -> Option<Cluster> {
+    cluster(Spec { servers: 1, nodes: 2, ..Spec::default() }, |_| ()).await
+}
+
+async fn read_until(process: &mut Process, output: &mut Vec<u8>, length: usize) {
+    while output.len() < length {
+        match process.next().await.unwrap() {
+            Event::Stdout(bytes) => output.extend(bytes),
+            other => panic!("{other:?} after {} bytes", output.len()),
+        }
+    }
+}
+
+async fn wait_for_output(cluster: &Cluster, command: &RunningCommand, text: &str) {
+    let output = || command.stdout() + &command.stderr();
+    let is_printed = async || wait::holds(output().contains(text), output());
+    cluster.wait(&format!("bossctl prints {text:?}"), is_printed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exec_loses_neither_input_nor_output_when_its_pod_moves() {
+    let Some(cluster) = two_nodes().await else { return };
+    let sandbox = start(&cluster.client(1), counter("agent")).await;
+    let sent: Vec<u8> = (0..=250).cycle().take(32 * MIB).collect();
+    let mut process = sandbox.spawn(Command::new(["sh", "-c", "cat; exit 7"])).await.unwrap();
+    let input = process.input();
+    let write = async {
+        input.write(sent.clone()).await;
+        input.close().await;
+    };
+    let mut received = Vec::new();
+    let read = async {
+        read_until(&mut process, &mut received, MIB).await;
+        // All buffers fill up, in both directions.
+        sandbox.move_to(None).await.unwrap();
+        read_until(&mut process, &mut received, 16 * MIB).await;
+        let rest = read_until(&mut process, &mut received, sent.len());
+        tokio::join!(sandbox.move_to(None), rest).0.unwrap();
+        process.next().await.unwrap()
+    };
+    let ((), last) = tokio::join!(write, Box::pin(read));
+    assert!(matches!(&last, Event::Exited(status) if status.code() == Some(7)), "{last:?}");
+    assert!(received == sent, "the output differs from the input");
+
+    // After its owner has hibernated the pod, nobody returns for the program.
+    let script = "trap 'echo > /hung-up; exit' HUP; echo; while :; do sleep 0.05; done";
+    let mut process = sandbox.spawn(Command::new(["sh", "-c", script])).await.unwrap();
+    read_until(&mut process, &mut Vec::new(), 1).await;
+    sandbox.hibernate(None).await.unwrap();
+    process.next().await.unwrap_err();
+    shell(&sandbox, "until test -e /hung-up; do sleep 0.05; done").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_execs_run_exactly_once_while_their_pod_moves() {
+    let Some(cluster) = two_nodes().await else { return };
+    let sandbox = start(&cluster.client(1), counter("agent")).await;
+    let is_moving = Cell::new(true);
+    let moves = async {
+        for _ in 0..6 {
+            sandbox.move_to(None).await.unwrap();
+        }
+        is_moving.set(false);
+    };
+    let execs = async |file: &str| {
+        let mut expected = String::new();
+        while is_moving.get() {
+            expected.push('x');
+            let script = format!("printf x >> /{file}; cat /{file}");
+            let output = sandbox.run(Command::new(["sh", "-c", &script]), MIB).await.unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
+        }
+    };
+    tokio::join!(Box::pin(moves), Box::pin(execs("a")), Box::pin(execs("b")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followed_log_and_a_watch_continue_after_a_move() {
+    let Some(cluster) = two_nodes().await else { return };
+    let bossctl = Bossctl::of(&cluster);
+    let mut pod = counter("agent");
+    let script = "await() { until test -e /$1; do sleep 0.05; done; }; \
+        for n in 1 2; do await $n; echo $n; echo $n; done; await 3";
+    let spec = pod.spec.as_mut().unwrap();
+    spec.containers[0].command = ["sh", "-c", script].map(str::to_owned).into();
+    spec.restart_policy = "Never".to_owned();
+    let sandbox = start(&cluster.client(1), pod).await;
+    let logs = bossctl.start(&["logs", "-f", "agent"], None);
+    let watch = bossctl.start(&["file", "watch", "agent:/"], None);
+    wait_for_output(&cluster, &watch, "watching").await;
+    for number in 1..=2 {
+        sandbox.write_file(&format!("/{number}"), b"").await.unwrap();
+        wait_for_output(&cluster, &watch, &format!("Create {number}\n")).await;
+        wait_for_output(&cluster, &logs, &format!("{number}\n{number}\n")).await;
+        sandbox.move_to(None).await.unwrap();
+        let has_continued = async || {
+            wait::holds(watch.stdout().matches("Overflow").count() == number, watch.stderr())
+        };
+        cluster.wait("the watch continues", has_continued).await;
+    }
+    sandbox.hibernate(None).await.unwrap();
+    // The container may exit before it has responded.
+    sandbox.write_file("/3", b"").await.ok();
+    let logs = logs.wait().await;
+    assert_eq!((logs.code, &*logs.stdout), (0, "1\n1\n2\n2\n"), "{logs:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_outlast_their_timeout_while_a_drain_has_queued_their_pod() {
+    let Some(cluster) = two_nodes().await else { return };
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    let filler = start(&client, large_counter(&cluster, "filler").await).await;
+    let large = start(&client, large_counter(&cluster, "large").await).await;
+    let script = "echo started; until test -e /go; do sleep 0.05; done; echo done";
+    let running = bossctl.start(&["exec", "large", "--", "sh", "-c", script], None);
+    wait_for_output(&cluster, &running, "started").await;
+    bossctl.succeed(&["drain", &node_of(&large).await]).await;
+    let new =
+        bossctl.start(&["--timeout=5s", "exec", "large", "--", "sh", "-c", "echo > /go"], None);
+    let early_exit = new.process().wait(Duration::from_secs(7)).await;
+    assert!(early_exit.is_err(), "{}", new.stderr());
+    filler.delete(Some(0)).await.unwrap();
+    let (new, running) = (new.wait().await, running.wait().await);
+    assert_eq!((new.code, running.code), (0, 0), "{new:?} {running:?}");
+    assert_eq!(running.stdout, "started\ndone\n");
+}
