@@ -101,6 +101,15 @@ async fn fill_disks(world: &mut World, _: Step) -> Done {
     Ok(())
 }
 
+pub(super) fn free_disks(world: &mut World) {
+    if std::mem::take(&mut world.model.is_disk_filled) {
+        world.note("free the disks");
+    }
+    for host in &world.hosts {
+        host.leave_free(None).expect("the filler can be removed");
+    }
+}
+
 async fn throttle(world: &mut World, step: Step) -> Done {
     let requests = step.pick(0, &[2, 8]);
     world.note(format!("the bucket answers the next {requests} requests with 503 SlowDown"));
@@ -126,17 +135,14 @@ pub(super) async fn lift(world: &mut World, _: Step) -> Done {
                 .await?;
         }
     }
-    if world.model.is_disk_filled || world.model.is_bucket_throttled {
-        world.note("free the disks, and stop throttling the bucket");
-    }
-    for host in &world.hosts {
-        host.leave_free(None).expect("the filler can be removed");
+    free_disks(world);
+    if world.model.is_bucket_throttled {
+        world.note("stop throttling the bucket");
     }
     world.throttle.refuse(0);
     let model = &mut world.model;
     model.quotas.clear();
     model.webhooks.clear();
-    model.is_disk_filled = false;
     model.is_bucket_throttled = false;
     Ok(())
 }

@@ -1,12 +1,15 @@
 //! Takes, restores, uses and deletes PodSnapshots. Two names serve them all.
 
-use super::{Done, Operation, create};
-use crate::explore::{
-    checks,
-    fault::Fault,
-    model::{Contents, Files, Key, Model, PodSnapshot, Sandbox, State, tenant},
-    step::Step,
-    world::World,
+use super::{Done, Operation, create, limits};
+use crate::{
+    explore::{
+        checks,
+        fault::Fault,
+        model::{Contents, Files, Key, Model, PodSnapshot, Sandbox, State, tenant},
+        step::Step,
+        world::World,
+    },
+    wait,
 };
 
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -86,7 +89,18 @@ async fn take(
     }
     let line =
         format!("snapshot create {} {}{options}", checks::target(world, step.slot).await, key.1);
-    if world.attempt(key.0, &line, obstacles).await?.is_some() {
+    let command = world.spawn(key.0, &line, None);
+    // The snapshot waits while its second node has no space, and must continue once it has.
+    let is_waiting = || command.stderr().contains("failed to store the snapshot");
+    let has_settled = async || wait::holds(is_waiting() || !command.process().is_running(), "");
+    if world.model.is_disk_filled
+        && wait::until("the snapshot ends or waits", checks::timeout(), has_settled).await.is_ok()
+        && is_waiting()
+    {
+        limits::free_disks(world);
+    }
+    let output = world.finish(command).await?;
+    if world.explain(key.0, output, obstacles)?.is_some() {
         let source = &world.model.sandboxes[&step.slot];
         let has_command = source.origin.runs_counter() && !source.is_microvm;
         world
