@@ -5,7 +5,6 @@ import os
 import subprocess
 import time
 import unittest
-from concurrent.futures import ThreadPoolExecutor
 
 import e2b
 from e2b_code_interpreter import Sandbox
@@ -70,15 +69,6 @@ class Memory(unittest.TestCase):
             events |= {event.name: event.type for event in watch.get_new_events()}
         self.assertEqual(events.pop("new"), e2b.FilesystemEventType.CREATE)
         self.assertEqual(list(events), ["sub/old"])
-
-    def test_of_concurrent_resumes_the_longest_timeout_wins(self):
-        box = Sandbox.create()
-        self.addCleanup(box.kill)
-        for timeouts in ([3000, 100, 100, 100], [100, 100, 100, 3000], [100]):
-            box.pause()
-            with ThreadPoolExecutor() as pool:
-                list(pool.map(lambda timeout: Sandbox.connect(box.sandbox_id, timeout=timeout), timeouts))
-            self.assertAlmostEqual(box.get_info().end_at.timestamp() - time.time(), max(timeouts), delta=60)
 
     def test_a_sandbox_that_pauses_by_itself_frees_its_memory(self):
         for auto_resume in (False, True):

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::body::Body;
 use boss_client::{
-    PatchOptions, Query, Sandbox,
+    Query, Sandbox,
     sandbox::{Error, ForkOptions, StartOptions},
 };
 use boss_compat::pods::{API_LABEL, rfc3339};
@@ -154,45 +154,6 @@ impl E2bSandbox {
         let expiry =
             v1::Expiry { after_seconds, expires_at: None, ..spec.expiry.unwrap_or_default() };
         self.sandbox.set_expiry(Some(expiry)).await
-    }
-
-    /// Replaces the timeout that the sandbox had while it was paused. Of concurrent resumes, the one
-    /// with the longest timeout wins.
-    async fn set_timeout_after_resume(
-        &self,
-        call: &RestRequest,
-        seconds: u32,
-    ) -> Result<(), Error> {
-        let seconds = seconds.max(1);
-        let paused = self.pod.spec.clone().unwrap_or_default();
-        loop {
-            let v1::Pod { metadata, spec, .. } = self.sandbox.pod().await?;
-            let v1::PodSpec { idle, expiry, .. } = spec.unwrap_or_default();
-            let at_ms = call.api.clock().unix_millis() + u64::from(seconds) * 1_000;
-            let is_longer = |expiry: &v1::Expiry| {
-                expiry.after_seconds != lifetime::EXPIRY_SECONDS_MAX
-                    && expiry.expires_at.as_ref().map(lifetime::unix_ms) >= Some(at_ms)
-            };
-            let spec = match (&idle, &expiry) {
-                (Some(new), _) if idle != paused.idle && new.after_seconds >= seconds => {
-                    return Ok(());
-                }
-                (Some(_), _) => json!({ "idle": { "afterSeconds": seconds } }),
-                (_, Some(new)) if expiry != paused.expiry && is_longer(new) => return Ok(()),
-                _ => {
-                    let at = lifetime::timestamp(at_ms);
-                    json!({ "expiry": { "afterSeconds": seconds, "expiresAt": at } })
-                }
-            };
-            let resource_version = metadata.map(|metadata| metadata.resource_version);
-            let preconditions = Some(v1::Preconditions { resource_version, uid: None });
-            let options = PatchOptions { preconditions, ..PatchOptions::default() };
-            let patch = json!({ "spec": spec });
-            match call.caller.client.patch(self.sandbox.key(), &patch, &options).await {
-                Err(boss_client::Error::Conflict { .. }) => {}
-                written => return Ok(written.map(drop)?),
-            }
-        }
     }
 }
 
@@ -390,11 +351,11 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
         sandbox.extend(Duration::from_secs(seconds.into())).await?;
     } else if has_memory && memory != Some(false) {
         queue::cancel_on_drop(sandbox, call.api.tasks(), sandbox.resume().boxed()).await?;
-        found.set_timeout_after_resume(call, seconds).boxed().await?;
+        found.set_timeout(seconds).await?;
     } else {
         let starting = sandbox.start(StartOptions::default()).boxed();
         queue::cancel_on_drop(sandbox, call.api.tasks(), starting).await?;
-        found.set_timeout_after_resume(call, seconds).boxed().await?;
+        found.set_timeout(seconds).await?;
         create::start_template(&call.api, sandbox, &found.record.template).boxed().await?;
     }
     let status = if previous == RunState::Running { StatusCode::OK } else { StatusCode::CREATED };
