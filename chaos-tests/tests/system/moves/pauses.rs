@@ -60,7 +60,7 @@ async fn an_exec_loses_neither_input_nor_output_when_its_pod_moves() {
     assert!(matches!(&last, Event::Exited(status) if status.code() == Some(7)), "{last:?}");
     assert!(received == sent, "the output differs from the input");
 
-    // After its owner has hibernated the pod, nobody returns for the program.
+    // If the user hibernates the pod, the exec fails, and its program gets SIGHUP at the wake.
     let script = "trap 'echo > /hung-up; exit' HUP; echo; while :; do sleep 0.05; done";
     let mut process = sandbox.spawn(Command::new(["sh", "-c", script])).await.unwrap();
     read_until(&mut process, &mut Vec::new(), 1).await;
