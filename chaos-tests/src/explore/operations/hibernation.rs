@@ -1,11 +1,15 @@
 //! Hibernates sandboxes on their node or in the bucket, and wakes them.
 
-use boss_proto::hibernation;
+use boss_proto::{
+    hibernation,
+    inodes::{self, Cause},
+};
 use serde_json::json;
 
 use super::{Done, Operation, limits};
 use crate::explore::{
     checks::{self, target},
+    fault::Fault,
     model::{Model, Origin, State, tenant},
     step::Step,
     world::World,
@@ -71,13 +75,15 @@ pub(super) async fn wake(world: &mut World, step: Step) -> Done {
     let name = world.name(step.slot);
     let origin = world.model.sandboxes[&step.slot].origin;
     let has_woken = if origin == Origin::E2b && step.flip(0) {
+        // In E2B's API, a sandbox that a drain has hibernated is running, and its next use wakes it.
+        let cause = world.pod(step.slot).await.as_ref().and_then(inodes::automatic_cause);
         let request = format!("POST /sandboxes/{name}/connect");
         world.e2b(step.slot, &request, json!({ "timeout": 3600 }), &[]).await?.is_some()
+            && (cause != Some(Cause::Eviction) || wake_by_use(world, step.slot).await?)
     } else if !origin.runs_counter() || step.flip(0) {
         world.attempt(tenant(step.slot), &format!("resume {name}"), &[]).await?.is_some()
     } else {
-        let line = format!("exec {} -- true", target(world, step.slot).await);
-        world.attempt(tenant(step.slot), &line, &[]).await?.is_some()
+        wake_by_use(world, step.slot).await?
     };
     // After a failed restore the node tries again, which must succeed once nothing is in its way.
     let is_retried = !has_woken
@@ -92,6 +98,11 @@ pub(super) async fn wake(world: &mut World, step: Step) -> Done {
         set_state(world, step.slot, State::Running);
     }
     Ok(())
+}
+
+async fn wake_by_use(world: &mut World, slot: usize) -> Result<bool, Fault> {
+    let line = format!("exec {} -- true", target(world, slot).await);
+    Ok(world.attempt(tenant(slot), &line, &[]).await?.is_some())
 }
 
 fn set_state(world: &mut World, slot: usize, state: State) {
