@@ -80,6 +80,7 @@ fn webhooks_proxies_and_fast_sandbox_work_with_running_pods() {
         let kubeconfig = kubeconfig(&cluster, 1).await;
         for (script, class) in [
             ("sandboxes.py", "Webhooks"),
+            ("deletions.py", "Deletions"),
             ("proxies.py", "Proxies"),
             ("sandboxes.py", "FastSandbox"),
         ] {

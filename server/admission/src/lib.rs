@@ -16,6 +16,7 @@ mod change;
 mod checks;
 mod collection;
 pub mod custom;
+mod deletion;
 mod ephemeral_containers;
 mod escalation;
 pub mod events;
@@ -104,6 +105,7 @@ use self::{
 };
 pub use self::{
     collection::{Collection, collect},
+    deletion::review_deletion,
     escalation::check_exec,
     exec_user::ExecUser,
     policies::Policies,
@@ -358,14 +360,11 @@ impl AdmissionContext<'_> {
             stored.map(|stored| &*stored.object),
             absence_proven,
         )?;
-        let old = stored.map(|stored| &*stored.object);
-        self.evaluate_policies(PolicyRequest {
-            operation: boss_policy::Operation::Delete,
-            key: &key,
-            object: None,
-            old,
-        })?;
-        self.check_delete_webhooks(&key, evict, grace_period_seconds)?;
+        if evict {
+            self.review_eviction(&key)?;
+        } else {
+            self.review_deletion(&key, grace_period_seconds)?;
+        }
         self.check_custom_key(&key)?;
         self.warn_about_custom_objects(&key);
         let delete = log::Delete {

@@ -19,7 +19,7 @@ use boss_raft_state::rbac::Attributes;
 use boss_server_access::error::Refusal;
 use boss_server_objects::snapshots::rollback::ROLLBACK;
 
-use super::{AdmissionContext, Report, policies::PolicyRequest};
+use super::{AdmissionContext, Report};
 
 /// The latest time that RFC 3339 can represent.
 const UNIX_SECONDS_MAX: i64 = 253_402_300_799;
@@ -63,10 +63,7 @@ impl AdmissionContext<'_> {
         if !pods.is_some_and(|(stored, pod)| loses_data_sooner(stored, pod)) {
             return Ok(());
         }
-        let operation = boss_policy::Operation::Delete;
-        self.evaluate_policies(PolicyRequest { operation, key, object: None, old })?;
-        let dry_run = AdmissionContext { dry_run: true, request_id: None, ..*self };
-        dry_run.check_delete_webhooks(key, false, None)
+        self.review_implied_deletion(key)
     }
 }
 

@@ -24,10 +24,10 @@ struct PendingWrite {
 }
 
 /// The inputs that stay the same in all phases.
-struct RequestState {
-    view: View,
-    caller: Caller,
-    dry_run: bool,
+pub(super) struct RequestState {
+    pub(super) view: View,
+    pub(super) caller: Caller,
+    pub(super) dry_run: bool,
 }
 
 /// An operation between two phases.
@@ -93,7 +93,7 @@ impl Validated {
 }
 
 impl RequestState {
-    fn with_context<T>(
+    pub(super) fn with_context<T>(
         &self,
         identity: &Identity,
         inputs: LeaderInputs<'_>,

@@ -42,6 +42,13 @@ struct Entry {
 }
 
 impl Policies {
+    /// Whether any policy matches deletions.
+    #[must_use]
+    pub fn match_deletions(&self, view: &View) -> bool {
+        let operation = boss_policy::Operation::Delete;
+        self.current(view).iter().any(|entry| entry.policy.matches_operation(operation))
+    }
+
     /// Returns the policies in the view, compiling only those that have changed.
     fn current(&self, view: &View) -> Arc<[Entry]> {
         let epoch = view.admission_epoch("");

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::Uid,
+    kind::Kind,
     v1::{
         ClaimRequest, CreateRequest, DeleteRequest, Object, PatchRequest, Preconditions,
         UpdateRequest,
@@ -80,9 +81,15 @@ impl Admission {
         self.admit(view, &request, admission::Write::Update)
     }
 
-    /// Admits the deletion of an object, if a webhook asks for it.
+    /// Whether a policy or a webhook may deny the deletion of objects of this kind.
+    #[must_use]
+    pub fn reviews_deletions(&self, view: &View, kind: Kind) -> bool {
+        any_rule_matches(view, kind, Operation::Delete) || self.policies.match_deletions(view)
+    }
+
+    /// Submits the deletion of an object to the policies and webhooks.
     pub fn check_delete(&self, view: &View, observed: &Record) -> Result<(), Refusal> {
-        if !any_rule_matches(view, observed.kind(), Operation::Delete) {
+        if !self.reviews_deletions(view, observed.kind()) {
             return Ok(());
         }
         let uid = Some(observed.uid().to_string());
@@ -91,7 +98,9 @@ impl Admission {
             preconditions: Some(Preconditions { uid, resource_version: None }),
             ..DeleteRequest::default()
         };
-        self.admit(view, &request, admission::Write::Delete).map(drop)
+        self.run(view, &request, |view, inputs| {
+            admission::review_deletion(view, &self.identity, &observed.key, inputs)
+        })
     }
 
     /// Admits the creation of an object and returns the write.
@@ -135,12 +144,12 @@ impl Admission {
         })
     }
 
-    fn run(
+    fn run<T>(
         &self,
         view: &View,
         request: &impl Wire,
-        admit: impl Fn(&View, LeaderInputs<'_>) -> Result<Write, Refusal>,
-    ) -> Result<Write, Refusal> {
+        admit: impl Fn(&View, LeaderInputs<'_>) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
         let inputs = LeaderInputs {
             uid: &Uid::random,
             now_ms: self.clock.unix_millis(),

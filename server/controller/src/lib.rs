@@ -9,6 +9,7 @@
 mod admission;
 pub mod backpressure;
 pub mod conditions;
+mod deletions;
 pub mod disruption;
 mod driver;
 pub mod events;
@@ -23,6 +24,7 @@ pub use boss_server_registry::leader::{Changes, Error, Leader, Write, was_writte
 
 pub use self::{
     admission::Admission,
+    deletions::Deletions,
     driver::{Controller, NextRun},
     failures::Failures,
     manager::{ControllerContext, Manager, ManagerDeps},

@@ -19,7 +19,7 @@ use boss_proto::{
 };
 use boss_raft_state::{Event, EventKind, Record, View, finalizers};
 use boss_server_controller::{
-    Controller, Error, Leader, NextRun, Write,
+    Controller, ControllerContext, Deletions, Error, Leader, NextRun, Write,
     backpressure::Backpressure,
     events::{EventType, NewEvent, Recorder},
     round_robin::round_robin,
@@ -42,6 +42,7 @@ pub(crate) struct GarbageCollector {
     leader: Leader,
     events: Recorder,
     backpressure: Backpressure,
+    deletions: Deletions,
     /// The revision up to which all changes have been examined.
     observed: Revision,
     /// The dependents that may need action. Scanning all dependents for each new pod would be too
@@ -54,11 +55,12 @@ pub(crate) struct GarbageCollector {
 impl GarbageCollector {
     /// Creates the controller for one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader, events: Recorder, backpressure: Backpressure) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         Self {
-            leader,
-            events,
-            backpressure,
+            deletions: Deletions::new(Self::NAME, &context),
+            leader: context.leader,
+            events: context.events,
+            backpressure: context.backpressure,
             observed: Revision::ZERO,
             candidates: BTreeSet::new(),
             pause: Duration::ZERO,
@@ -111,7 +113,9 @@ impl Controller for GarbageCollector {
             let mut work = || {
                 self.candidates.extend(affected_dependents(&view, self.observed));
                 self.observed = view.revision();
-                let steps = plan(&view, &mut self.candidates);
+                let steps = plan(&view, &mut self.candidates, |record| {
+                    self.deletions.allows(&view, record)
+                });
                 if steps.is_empty() {
                     self.report_blocked(&view);
                 }
@@ -119,7 +123,7 @@ impl Controller for GarbageCollector {
             };
             let steps = if is_large { scan(&view, work) } else { work() };
             if steps.is_empty() {
-                return Ok(NextRun::OnChange);
+                return Ok(self.deletions.end_round(&view, NextRun::OnChange));
             }
             let (keys, writes): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
             for (outcome, key) in self.leader.write(writes).await?.iter().zip(&keys) {
@@ -191,15 +195,20 @@ fn has_live_controller(view: &View, record: &Record) -> bool {
 }
 
 /// Returns the next writes, and removes the candidates that need none.
-fn plan(view: &View, candidates: &mut BTreeSet<Key>) -> Vec<(Key, Write)> {
+fn plan(
+    view: &View,
+    candidates: &mut BTreeSet<Key>,
+    mut may_delete: impl FnMut(&Record) -> bool,
+) -> Vec<(Key, Write)> {
     let mut steps = Vec::new();
     let mut cleared = Vec::new();
     for key in round_robin(by_kind_and_namespace(candidates)) {
         if steps.len() >= WRITES_MAX {
             break;
         }
-        match view.get(key).and_then(|record| step_for_dependent(view, record)) {
-            Some(step) => steps.push(step),
+        match view.get(key).and_then(|record| Some((record, step_for_dependent(view, record)?))) {
+            Some((record, (_, write))) if write.is_deletion() && !may_delete(record) => {}
+            Some((_, step)) => steps.push(step),
             None => cleared.push(key.clone()),
         }
     }
@@ -413,7 +422,7 @@ mod tests {
         let mut candidates: BTreeSet<Key> =
             affected_dependents(view, observed).into_iter().collect();
         let examined = candidates.len();
-        let steps = plan(view, &mut candidates).len();
+        let steps = plan(view, &mut candidates, |_| true).len();
         assert_eq!(candidates.len(), steps, "candidates without a step are removed");
         (examined, steps)
     }
@@ -449,7 +458,10 @@ mod tests {
                 let action =
                     |(_, write): (Key, Write)| write.operation(Default::default(), 1).action;
                 let planned = |candidates: &mut BTreeSet<Key>| {
-                    plan(&view, candidates).into_iter().filter_map(action).collect::<Vec<_>>()
+                    plan(&view, candidates, |_| true)
+                        .into_iter()
+                        .filter_map(action)
+                        .collect::<Vec<_>>()
                 };
                 actions = planned(&mut candidates);
                 let mut all = affected_dependents(&view, Revision::ZERO).into_iter().collect();
@@ -479,8 +491,11 @@ mod tests {
         let view = actions
             .into_iter()
             .fold(owner_with_dependents(WRITES_MAX * 2), |view, action| view_after(&view, action));
-        let steps =
-            plan(&view, &mut affected_dependents(&view, Revision::ZERO).into_iter().collect());
+        let steps = plan(
+            &view,
+            &mut affected_dependents(&view, Revision::ZERO).into_iter().collect(),
+            |_| true,
+        );
         assert_eq!(steps.len(), WRITES_MAX);
         assert!(steps.iter().any(|(key, _)| key.namespace == "small"));
     }
@@ -524,8 +539,11 @@ mod tests {
         let mut view = owner_with_dependents(0);
         while !actions.is_empty() {
             view = actions.into_iter().fold(view, |view, action| view_after(&view, action));
-            let steps =
-                plan(&view, &mut affected_dependents(&view, Revision::ZERO).into_iter().collect());
+            let steps = plan(
+                &view,
+                &mut affected_dependents(&view, Revision::ZERO).into_iter().collect(),
+                |_| true,
+            );
             let action = |(_, write): (Key, Write)| write.operation(Default::default(), 1).action;
             actions = steps.into_iter().filter_map(action).collect();
         }
@@ -579,7 +597,7 @@ mod tests {
             view = view_after(&view, Action::Create(Create { object: Some(object) }));
         }
         let mut candidates = affected_dependents(&view, Revision::ZERO).into_iter().collect();
-        for (_, write) in plan(&view, &mut candidates) {
+        for (_, write) in plan(&view, &mut candidates, |_| true) {
             view = view_after(&view, write.operation(Default::default(), 1).action.unwrap());
         }
         let names: Vec<_> =

@@ -73,11 +73,9 @@ pub fn start(
         )
     });
     manager.spawn(ApiServices::new);
-    manager.spawn(|context| Namespaces::new(context.leader, context.backpressure));
+    manager.spawn(Namespaces::new);
     manager.spawn(|context| Definitions::new(context.leader));
-    manager.spawn(|context| {
-        GarbageCollector::new(context.leader, context.events, context.backpressure)
-    });
+    manager.spawn(GarbageCollector::new);
     manager.spawn(|context| {
         Sealing::new(context.leader, context.handle, context.clock, context.sealer, context.peers)
     });

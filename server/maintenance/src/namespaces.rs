@@ -10,8 +10,8 @@ use boss_proto::{
 };
 use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_controller::{
-    Changes, Controller, Error, Leader, NextRun, Write, backpressure::Backpressure, conditions,
-    round_robin::round_robin, was_written,
+    Changes, Controller, ControllerContext, Deletions, Error, Leader, NextRun, Write,
+    backpressure::Backpressure, conditions, round_robin::round_robin, was_written,
 };
 
 /// The maximum number of deletes in a round, so that a huge namespace does not block other writes
@@ -33,6 +33,7 @@ pub(crate) struct Namespaces {
     leader: Leader,
     backpressure: Backpressure,
     changes: Changes,
+    deletions: Deletions,
     /// Whether a namespace is waiting for its remaining content.
     has_terminating: bool,
 }
@@ -40,9 +41,11 @@ pub(crate) struct Namespaces {
 impl Namespaces {
     /// Creates the controller for one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader, backpressure: Backpressure) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
+        let deletions = Deletions::new(Self::NAME, &context);
+        let ControllerContext { leader, backpressure, .. } = context;
         let changes = leader.changes(&[Kind::Namespace]);
-        Self { leader, backpressure, changes, has_terminating: false }
+        Self { leader, backpressure, changes, deletions, has_terminating: false }
     }
 
     /// Watches namespaces and, while one is terminating, every namespaced kind.
@@ -53,7 +56,7 @@ impl Namespaces {
         };
         let kinds: Vec<Kind> = view.catalog().kinds().filter(is_awaited).collect();
         self.changes = self.leader.changes_after(&kinds, view.revision());
-        NextRun::OnChange
+        self.deletions.end_round(view, NextRun::OnChange)
     }
 }
 
@@ -63,7 +66,7 @@ impl Controller for Namespaces {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         loop {
             let view = self.leader.view();
-            let targets = targets(&view);
+            let targets = targets(&view, |record| self.deletions.allows(&view, record));
             if targets.is_empty() {
                 let statuses =
                     terminating(&view).filter_map(|namespace| report_remaining(&view, namespace));
@@ -93,8 +96,8 @@ fn terminating(view: &View) -> impl Iterator<Item = &Arc<Record>> {
 }
 
 /// Returns the objects to delete next.
-fn targets(view: &View) -> Vec<&Arc<Record>> {
-    let steps = terminating(view).map(|namespace| next_deletions(view, namespace));
+fn targets(view: &View, mut may_delete: impl FnMut(&Record) -> bool) -> Vec<&Arc<Record>> {
+    let steps = terminating(view).map(|namespace| next_deletions(view, namespace, &mut may_delete));
     let steps = steps.filter(|step| !step.is_empty()).take(NAMESPACES_MAX);
     round_robin(steps).take(DELETES_MAX).collect()
 }
@@ -119,7 +122,7 @@ fn report_remaining(view: &View, record: &Record) -> Option<Write> {
         .then(|| Write::status(record, namespace))
 }
 
-/// Describes the remaining content of a namespace whose objects are all terminating.
+/// Describes the remaining content of a namespace of which no object can be deleted now.
 fn remaining(view: &View, namespace: &Record) -> String {
     let next_content: Vec<&Arc<Record>> = next_content(view, &namespace.key.name).collect();
     if next_content.is_empty() {
@@ -141,6 +144,7 @@ fn describe_blocker(record: &Record) -> String {
         _ if !record.metadata().finalizers.is_empty() => {
             format!("{name} ({})", finalizers(record))
         }
+        _ if !record.is_terminating() => format!("{name} (held by a policy or a webhook)"),
         (Some(Body::Pod(_)), Some(node)) => format!("{name} (stopping on node {node})"),
         _ => name,
     }
@@ -161,7 +165,11 @@ fn next_content<'v>(view: &'v View, namespace: &'v str) -> impl Iterator<Item = 
 }
 
 /// Returns the objects that are not yet terminating, or the namespace itself once it is empty.
-fn next_deletions<'v>(view: &'v View, namespace: &'v Arc<Record>) -> Vec<&'v Arc<Record>> {
+fn next_deletions<'v>(
+    view: &'v View,
+    namespace: &'v Arc<Record>,
+    mut may_delete: impl FnMut(&Record) -> bool,
+) -> Vec<&'v Arc<Record>> {
     let mut next_content = next_content(view, &namespace.key.name).peekable();
     if next_content.peek().is_none() {
         return if namespace.metadata().finalizers.is_empty() {
@@ -170,7 +178,10 @@ fn next_deletions<'v>(view: &'v View, namespace: &'v Arc<Record>) -> Vec<&'v Arc
             Vec::new()
         };
     }
-    next_content.filter(|record| !record.is_terminating()).take(DELETES_MAX).collect()
+    next_content
+        .filter(|record| !record.is_terminating() && may_delete(record))
+        .take(DELETES_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -199,7 +210,7 @@ mod tests {
             let key = Some(Key::cluster(Kind::Namespace, name).to_proto());
             view_after(&view, Action::Delete(Delete { key, ..Delete::default() }))
         });
-        let targets = targets(&view);
+        let targets = targets(&view, |_| true);
         assert_eq!(targets.len(), DELETES_MAX);
         assert!(targets.iter().any(|record| record.key.namespace == "small"));
     }

@@ -22,7 +22,7 @@ use boss_proto::{
 use boss_raft::{WatchError, Watcher};
 use boss_raft_state::{ApplyVersion, Event, EventKind, Outcome, Record, Rejection, annotations};
 use boss_server_controller::{
-    Controller, ControllerContext, Error, Leader, NextRun, Write,
+    Controller, ControllerContext, Deletions, Error, Leader, NextRun, Write,
     backpressure::{Backpressure, POLL_INTERVAL},
     conditions::{self, DesiredCondition},
     disruption,
@@ -62,6 +62,7 @@ pub(crate) struct Scheduling {
     backpressure: Backpressure,
     sessions: Arc<Sessions>,
     lookups: Lookups,
+    deletions: Deletions,
     watches: Option<Watches>,
 }
 
@@ -87,6 +88,7 @@ impl Scheduling {
     /// through `PlaceOnCreate`.
     #[must_use]
     pub(crate) fn new(context: ControllerContext, place_on_create: PlaceOnCreate) -> Self {
+        let deletions = Deletions::new(Self::NAME, &context);
         let lookups = Lookups::new(Arc::clone(&context.sessions), context.sealer);
         let ControllerContext { leader, clock, events, backpressure, sessions, .. } = context;
         Self {
@@ -97,6 +99,7 @@ impl Scheduling {
             backpressure,
             sessions,
             lookups,
+            deletions,
             watches: None,
         }
     }
@@ -121,7 +124,9 @@ impl Scheduling {
         }
         buffered.iter().for_each(|event| requests.apply_event(event));
         let silent_nodes = self.sessions.silent_nodes(&view);
+        let protected = self.deletions.denied().cloned().collect();
         let nodes = self.with_state(|state| {
+            state.set_protected(protected);
             state.set_silent_nodes(silent_nodes);
             state.apply_events(&buffered);
             state.node_count()
@@ -156,6 +161,21 @@ impl Scheduling {
         Ok(())
     }
 
+    /// Postpones each preemption of which a victim may not be deleted now, so that the other
+    /// victims are not deleted in vain.
+    fn review_preemptions(&mut self, plan: &mut Plan) {
+        let view = self.leader.view();
+        plan.preempting.retain(|(pending, preemption)| {
+            let victims = preemption.victims.iter().filter(|_| preemption.cause == Cause::Priority);
+            let deleted = victims.filter(|victim| moves::hibernate_victim(&view, victim).is_none());
+            let refused = deleted.filter(|victim| !self.deletions.allows(&view, victim)).count();
+            for victim in preemption.victims.iter().filter(|_| refused > 0) {
+                self.with_state(|state| state.cancel_preemption(&victim.key, pending.clone()));
+            }
+            refused == 0
+        });
+    }
+
     /// Runs `work` on the scheduler state, which exists between `catch_up` and `reset`.
     fn with_state<T: Default>(&self, work: impl FnOnce(&mut SchedulerState) -> T) -> T {
         self.place_on_create.with_state(&self.leader.view(), work).unwrap_or_default()
@@ -185,7 +205,7 @@ impl Controller for Scheduling {
             if !self.with_state(|state| state.is_idle()) && !self.backpressure.allows(1) {
                 return Ok(NextRun::Within(POLL_INTERVAL));
             }
-            let plan = self.with_state(|state| {
+            let mut plan = self.with_state(|state| {
                 if state.is_idle() {
                     return Plan::default();
                 }
@@ -208,6 +228,7 @@ impl Controller for Scheduling {
                 break;
             }
             let is_full = plan.is_full();
+            self.review_preemptions(&mut plan);
             let committed = commit(&self.leader, &*self.clock, &plan).await;
             let Ok(outcomes) = committed else {
                 // The plan's outcome is unknown, so the state must be rebuilt from the registry.
@@ -220,13 +241,14 @@ impl Controller for Scheduling {
                 return Ok(NextRun::Within(Duration::ZERO));
             }
         }
-        Ok(if self.with_state(|state| state.has_postponed()) {
+        let next = if self.with_state(|state| state.has_postponed()) {
             NextRun::Within(RETRY_DELAY)
         } else if self.watches.as_ref().is_some_and(|watches| !watches.requests.is_empty()) {
             NextRun::Within(QUEUE_INTERVAL)
         } else {
             NextRun::OnChange
-        })
+        };
+        Ok(self.deletions.end_round(&self.leader.view(), next))
     }
 
     async fn changed(&mut self) {

@@ -97,6 +97,11 @@ impl Write {
         create.object.as_ref().and_then(Object::kind) == Some(Kind::Pod)
     }
 
+    /// Whether the write deletes an object.
+    pub fn is_deletion(&self) -> bool {
+        matches!(self.action, Some(Action::Delete(_)))
+    }
+
     /// Returns what the write does, and to which object.
     fn target(&self) -> Option<(&'static str, Key)> {
         match self.action.as_ref()? {

@@ -53,6 +53,8 @@ pub struct Cluster {
     pub(super) memory: MeasuredMemory,
     /// The nodes whose heartbeats are missing. They stay Ready until their lease expires.
     pub(super) silent_nodes: Arc<BTreeSet<String>>,
+    /// The pods that a policy keeps from being deleted, and so from being preempted.
+    pub(super) protected: HashSet<Key>,
     pub(super) claims: Claims,
     pub(super) affinity: AffinityIndex,
     pub(super) shares: Shares,

@@ -87,7 +87,8 @@ pub(super) fn preempt(
     for (other, node) in cluster.pods().filter(|(_, node)| full.contains(node)) {
         // A pod that is only assumed cannot be preempted.
         let has_lower_priority = other.bound_to().is_some() && priority_of(other) < priority;
-        if has_lower_priority || cluster.is_terminating_or_preempted(other) {
+        let is_candidate = has_lower_priority && !cluster.protected.contains(&other.key);
+        if is_candidate || cluster.is_terminating_or_preempted(other) {
             by_node.entry(node.clone()).or_default().push(other.clone());
         }
     }

@@ -7,7 +7,7 @@ mod groups;
 mod queued;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -141,6 +141,14 @@ impl SchedulerState {
             }
         }
         self.cluster.silent_nodes = nodes;
+    }
+
+    /// Records the pods that may not be deleted, for which preemption then finds other victims.
+    pub fn set_protected(&mut self, pods: HashSet<Key>) {
+        if !self.cluster.protected.is_subset(&pods) {
+            self.queue.wake(|_| true);
+        }
+        self.cluster.protected = pods;
     }
 
     /// Gives another model of the cluster the measured memory and the image lookups of this one.

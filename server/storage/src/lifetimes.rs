@@ -174,6 +174,11 @@ impl Lifetimes {
                 .recreate_write(view, record, plan::RESTORE, now_ms)?
                 .with_sandbox_uid(lifetime::sandbox_uid(pod)),
             PodAction::Recreate(cause) => {
+                // A reset was reviewed when it was requested.
+                if cause != plan::RESET {
+                    let admitted = self.admission.check_delete(view, record);
+                    self.unless_refused(record, admitted, now_ms)?;
+                }
                 let (snapshot, restore_cause) = if cause == plan::RESET {
                     (rollback, plan::RESTORE)
                 } else {

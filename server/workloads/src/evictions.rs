@@ -13,7 +13,7 @@ use boss_proto::{
 };
 use boss_raft_state::{Record, View, feasible};
 use boss_server_controller::{
-    Controller, Error, Leader, NextRun, disruption,
+    Controller, ControllerContext, Deletions, Error, Leader, NextRun, disruption,
     events::{EventType, NewEvent, Recorder, reference},
     node_changes::{NodeChanges, conditions_of},
     was_written,
@@ -34,6 +34,7 @@ pub(crate) struct Evictions {
     changes: NodeChanges,
     clock: Arc<dyn Clock>,
     events: Recorder,
+    deletions: Deletions,
     /// The time at which this leader first observed each taint, by node and taint. Taints carry no
     /// timestamp.
     taint_times: BTreeMap<(String, String), u64>,
@@ -50,9 +51,11 @@ struct EvictionCause {
 impl Evictions {
     /// Creates the controller for one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader, clock: Arc<dyn Clock>, events: Recorder) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
+        let deletions = Deletions::new(Self::NAME, &context);
+        let ControllerContext { leader, clock, events, .. } = context;
         let changes = NodeChanges::new(&leader);
-        Self { leader, changes, clock, events, taint_times: BTreeMap::new() }
+        Self { leader, changes, clock, events, deletions, taint_times: BTreeMap::new() }
     }
 
     /// Records when each taint was first observed, and forgets removed ones.
@@ -77,7 +80,8 @@ impl Controller for Evictions {
         let view = self.leader.view();
         let now_ms = self.clock.unix_millis();
         self.observe_taints(&view, now_ms);
-        let (evicted, next_ms) = plan(&view, &self.taint_times, now_ms);
+        let (mut evicted, next_ms) = plan(&view, &self.taint_times, now_ms);
+        evicted.retain(|(pod, _)| self.deletions.allows(&view, pod));
         let outcomes =
             disruption::delete(&self.leader, &evicted, "DeletionByTaintManager", now_ms).await?;
         for (outcome, (record, message)) in outcomes.iter().zip(evicted) {
@@ -92,9 +96,10 @@ impl Controller for Evictions {
                 });
             }
         }
-        Ok(next_ms.map_or(NextRun::OnChange, |at| {
+        let next = next_ms.map_or(NextRun::OnChange, |at| {
             NextRun::Within(Duration::from_millis(at.saturating_sub(now_ms)))
-        }))
+        });
+        Ok(self.deletions.end_round(&view, next))
     }
 
     async fn changed(&mut self) {

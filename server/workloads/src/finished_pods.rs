@@ -9,7 +9,9 @@ use boss_base::clock::Clock;
 use boss_proto::{key::Key, kind::Kind};
 use boss_raft::{WatchError, Watcher};
 use boss_raft_state::{Event, EventKind, Record};
-use boss_server_controller::{Controller, Error, Leader, NextRun, Timers, Write, was_written};
+use boss_server_controller::{
+    Controller, ControllerContext, Deletions, Error, Leader, NextRun, Timers, Write, was_written,
+};
 use boss_server_objects::scan::scan;
 
 use self::terminated::TerminatedPods;
@@ -21,6 +23,7 @@ const WRITES_MAX: usize = 256;
 pub(crate) struct FinishedPods {
     leader: Leader,
     clock: Arc<dyn Clock>,
+    deletions: Deletions,
     /// `None` until all pods have been scanned.
     watcher: Option<Watcher>,
     /// The pods with a TTL, by deletion time.
@@ -33,11 +36,12 @@ pub(crate) struct FinishedPods {
 impl FinishedPods {
     /// Creates the controller for one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader, clock: Arc<dyn Clock>, terminated_max: usize) -> Self {
+    pub(crate) fn new(context: ControllerContext, terminated_max: usize) -> Self {
         let due = Timers::default();
         Self {
-            leader,
-            clock,
+            deletions: Deletions::new(Self::NAME, &context),
+            leader: context.leader,
+            clock: context.clock,
             watcher: None,
             due,
             terminated: TerminatedPods::default(),
@@ -81,16 +85,18 @@ impl Controller for FinishedPods {
         }
         let now_ms = self.clock.unix_millis();
         let view = self.leader.view();
-        let due = self.due.due(now_ms).take(WRITES_MAX);
-        let due: Vec<Key> = due.map(|(_, key)| key.clone()).collect();
+        let mut may_delete =
+            |key: &&Key| view.get(key).is_none_or(|pod| self.deletions.allows(&view, pod));
+        let due = self.due.due(now_ms).map(|(_, key)| key).filter(&mut may_delete);
+        let due: Vec<Key> = due.take(WRITES_MAX).cloned().collect();
         let mut expired: Vec<Arc<Record>> = due
             .iter()
             .filter_map(|key| view.get(key))
             .filter(|pod| ttl_expiry_ms(pod, now_ms).is_some())
             .cloned()
             .collect();
-        let surplus: Vec<Key> =
-            self.terminated.surplus(self.terminated_max).take(WRITES_MAX).cloned().collect();
+        let surplus = self.terminated.surplus(self.terminated_max).filter(may_delete);
+        let surplus: Vec<Key> = surplus.take(WRITES_MAX).cloned().collect();
         if !surplus.is_empty() {
             let count = surplus.len();
             tracing::info!(
@@ -107,12 +113,15 @@ impl Controller for FinishedPods {
         due.iter().for_each(|key| self.due.set(key, None));
         // A pod that has changed in the meantime is added again by its event.
         surplus.iter().for_each(|key| self.terminated.forget(key));
-        if self.terminated.surplus(self.terminated_max).next().is_some() {
-            return Ok(NextRun::Within(Duration::ZERO));
-        }
-        Ok(self.due.next_ms().map_or(NextRun::OnChange, |at| {
-            NextRun::Within(Duration::from_millis(at.saturating_sub(now_ms)))
-        }))
+        let next_ms = if due.len().max(surplus.len()) == WRITES_MAX {
+            Some(now_ms)
+        } else {
+            // The pods that are still due may not be deleted yet.
+            self.due.iter().map(|(at_ms, _)| *at_ms).find(|at_ms| *at_ms > now_ms)
+        };
+        let next = next_ms
+            .map_or(NextRun::OnChange, |at| NextRun::Within(Duration::from_millis(at - now_ms)));
+        Ok(self.deletions.end_round(&view, next))
     }
 
     async fn changed(&mut self) {

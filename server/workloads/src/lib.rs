@@ -93,9 +93,7 @@ pub fn start(manager: &Manager, terminated_pods_max: usize, ingress: Option<Sett
     manager.spawn(Autoscalers::new);
     manager.spawn(Reconciler::<DefaultAccounts>::new);
     manager.spawn(|context| DisruptionBudgets::new(context.leader, context.clock));
-    manager.spawn(|context| Evictions::new(context.leader, context.clock, context.events));
+    manager.spawn(Evictions::new);
     manager.spawn(|context| FailingNodes::new(context.leader, context.clock, context.events));
-    manager.spawn(move |context| {
-        FinishedPods::new(context.leader, context.clock, terminated_pods_max)
-    });
+    manager.spawn(move |context| FinishedPods::new(context, terminated_pods_max));
 }

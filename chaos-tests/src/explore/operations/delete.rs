@@ -9,11 +9,12 @@ use crate::explore::{
     fault::Guarantee,
     model::{Model, Origin, State, tenant},
     step::Step,
-    world::{SECRET, World},
+    world::{SECRET, World, meta, object},
 };
 
 pub(super) const OPERATIONS: &[Operation] = &[
     operation!("delete", Model::exists, delete).essential().weight(1),
+    operation!("delete-protected", Model::exists, delete_protected).weight(1),
     operation!("expire", Model::exists, expire).weight(1),
     operation!(
         "delete-secret",
@@ -51,6 +52,28 @@ async fn delete(world: &mut World, step: Step) -> Done {
 pub(super) async fn remove(world: &mut World, slot: usize) -> Done {
     world.must(tenant(slot), &format!("rm -f {}", world.name(slot))).await?;
     wait_until_gone(world, slot).await
+}
+
+/// Leaves the sandbox to the garbage collector, which has to wait until a policy is removed.
+async fn delete_protected(world: &mut World, step: Step) -> Done {
+    let (name, namespace) = (world.name(step.slot), tenant(step.slot));
+    let criteria = json!({ "kinds": ["Pod"], "operations": ["delete"] });
+    let validations = json!([{ "expression": format!("oldObject.metadata.name != '{name}'") }]);
+    let spec = json!({ "spec": { "match": criteria, "validations": validations } });
+    world.apply("", object("AdmissionPolicy", "protect", spec)).await?;
+    let owner = json!({ "kind": "ConfigMap", "name": "gone", "uid": boss_proto::ids::Uid::random().as_str() });
+    let patch = json!({ "metadata": { "ownerReferences": [owner] } });
+    world.must("", &format!("-n {namespace} patch pod/{name} -p {patch}")).await?;
+    checks::eventually(async || {
+        let pod = world.pod(step.slot).await.filter(|pod| meta(pod).deletion_timestamp.is_none());
+        let mut conditions = pod.iter().flat_map(|pod| &pod.status).flat_map(|it| &it.conditions);
+        let summary = "a policy has not kept a sandbox from the garbage collector";
+        let is_kept = conditions.any(|condition| condition.reason == "FailedDelete");
+        is_kept.then_some(()).ok_or_else(|| Guarantee::NoSilentLoss.violated(summary, &name))
+    })
+    .await?;
+    world.must("", "delete admissionpolicy protect").await?;
+    wait_until_gone(world, step.slot).await
 }
 
 async fn expire(world: &mut World, step: Step) -> Done {

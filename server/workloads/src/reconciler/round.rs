@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use boss_proto::kind::Kind;
 use boss_raft_state::{Record, View};
-use boss_server_admission::webhooks::{Operation, any_rule_matches};
 use boss_server_objects::scan::scan;
 
 use super::{
@@ -93,7 +92,7 @@ impl<W: Workload> Reconciler<W> {
             // During the backoff, drop the writes that would only be rejected again.
             plan.steps.retain(|step| match &step.action {
                 Action::Delete(record) | Action::DeleteUnchanged(record) => {
-                    !any_rule_matches(view, record.kind(), Operation::Delete)
+                    !self.admission.reviews_deletions(view, record.kind())
                 }
                 Action::Status(_) | Action::Transaction(..) => !rejection.is_status,
                 Action::Create(_) | Action::Claim(_) | Action::Update(..) => false,
