@@ -5,6 +5,7 @@ import os
 import subprocess
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 import e2b
 from e2b_code_interpreter import Sandbox
@@ -21,6 +22,11 @@ def evict(box):
 
 
 class Memory(unittest.TestCase):
+    def apply(self, kind, spec):
+        bossctl, manifest = os.environ["BOSSCTL"], {"apiVersion": "boss.dev/v1", "kind": kind, "metadata": {"name": "test"}, "spec": spec}
+        subprocess.check_output([bossctl, "apply", "-f", "-"], input=json.dumps(manifest), text=True)
+        self.addCleanup(subprocess.check_output, [bossctl, "delete", kind, "test"])
+
     def test_variables_survive_a_pause_a_fork_and_a_snapshot(self):
         box = Sandbox.create()
         self.addCleanup(box.kill)
@@ -69,6 +75,43 @@ class Memory(unittest.TestCase):
             events |= {event.name: event.type for event in watch.get_new_events()}
         self.assertEqual(events.pop("new"), e2b.FilesystemEventType.CREATE)
         self.assertEqual(list(events), ["sub/old"])
+
+    def test_of_concurrent_resumes_the_longest_timeout_wins(self):
+        box = Sandbox.create()
+        self.addCleanup(box.kill)
+        for timeouts in ([3000, 100, 100, 100], [100, 100, 100, 3000], [100]):
+            box.pause()
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda timeout: Sandbox.connect(box.sandbox_id, timeout=timeout), timeouts))
+            self.assertAlmostEqual(box.get_info().end_at.timestamp() - time.time(), max(timeouts), delta=60)
+        # A caller that comes just after another one has resumed the sandbox finds it running.
+        box.pause()
+        subprocess.check_output([os.environ["BOSSCTL"], "resume", box.sandbox_id])
+        box.connect(timeout=3000)
+        self.assertAlmostEqual(box.get_info().end_at.timestamp() - time.time(), 3000, delta=60)
+
+    def test_a_reboot_that_gets_no_resources_keeps_the_memory(self):
+        box = Sandbox.create()
+        self.addCleanup(box.kill)
+        box.run_code("kept = 42")
+        box.pause()
+        self.apply("ResourceQuota", {"hard": {"requests.memory": "1Mi"}})
+        with self.assertRaisesRegex(Exception, "(?i)quota|timed out"):
+            box.connect(on_resume="reboot", request_timeout=5)
+        subprocess.check_output([os.environ["BOSSCTL"], "patch", "resourcequota/test", "-p", '{"spec": {"hard": {"requests.memory": "1Ti"}}}'])
+        box.connect()
+        self.assertEqual(box.run_code("kept").text, "42")
+        box.pause()
+        box.connect(on_resume="reboot")
+        self.assertEqual(box.run_code("kept").error.name, "NameError")
+
+    def test_a_sandbox_that_a_policy_protects_from_deletion_can_be_resumed(self):
+        box = Sandbox.create()
+        self.addCleanup(box.kill)
+        box.pause()
+        self.apply("AdmissionPolicy", {"match": {"kinds": ["Pod"], "operations": ["delete"]}, "validations": [{"expression": "false"}]})
+        for _ in range(2):
+            self.assertEqual(box.connect().commands.run("echo ok").stdout, "ok\n")
 
     def test_a_sandbox_that_pauses_by_itself_frees_its_memory(self):
         for auto_resume in (False, True):

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::body::Body;
 use boss_client::{
-    Query, Sandbox,
+    PatchOptions, Query, Sandbox,
     sandbox::{Error, ForkOptions, StartOptions},
 };
 use boss_compat::pods::{API_LABEL, rfc3339};
@@ -154,6 +154,62 @@ impl E2bSandbox {
         let expiry =
             v1::Expiry { after_seconds, expires_at: None, ..spec.expiry.unwrap_or_default() };
         self.sandbox.set_expiry(Some(expiry)).await
+    }
+
+    /// Like `set_timeout`, but only if `is_needed` holds for the sandbox at the time of the write.
+    async fn set_timeout_if(
+        &self,
+        call: &RestRequest,
+        seconds: u32,
+        is_needed: &(dyn Fn(&Self) -> bool + Sync),
+    ) -> Result<(), Error> {
+        loop {
+            let current = Self::from_pod(call, self.sandbox.pod().await?);
+            let Some(Self { pod, .. }) = current.filter(is_needed) else { return Ok(()) };
+            let at_ms = call.api.clock().unix_millis() + u64::from(seconds) * 1_000;
+            let spec = match pod.spec.and_then(|spec| spec.idle) {
+                Some(_) => json!({ "idle": { "afterSeconds": seconds } }),
+                None => json!({ "expiry": {
+                    "afterSeconds": seconds,
+                    "expiresAt": lifetime::timestamp(at_ms),
+                } }),
+            };
+            let resource_version = pod.metadata.map(|metadata| metadata.resource_version);
+            let preconditions = Some(v1::Preconditions { resource_version, uid: None });
+            let options = PatchOptions { preconditions, ..PatchOptions::default() };
+            let patch = json!({ "spec": spec });
+            match call.caller.client.patch(self.sandbox.key(), &patch, &options).await {
+                Err(boss_client::Error::Conflict { .. }) => {}
+                written => return Ok(written.map(drop)?),
+            }
+        }
+    }
+
+    /// Gives a resumed sandbox its timeout. Of concurrent callers, the one with the longest wins.
+    async fn restore_timeout(&self, call: &RestRequest, seconds: u32) -> Result<(), Error> {
+        let paused_idle = self.pod.spec.as_ref().and_then(|spec| spec.idle.as_ref());
+        let at_ms = call.api.clock().unix_millis() + u64::from(seconds) * 1_000;
+        let is_needed = |current: &Self| {
+            let Some(spec) = &current.pod.spec else { return false };
+            current.run_state() == RunState::Running
+                && match &spec.idle {
+                    Some(idle) => Some(idle) == paused_idle || idle.after_seconds < seconds,
+                    None => {
+                        current.is_timeout_lifted() || lifetime::expires_at_ms(spec) < Some(at_ms)
+                    }
+                }
+        };
+        match self.set_timeout_if(call, seconds, &is_needed).boxed().await {
+            // A policy that protects the sandbox from deletion must not lock its user out.
+            Err(error) if is_denied(&error) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Whether a pause has extended the expiry, and no resume has set a timeout since.
+    fn is_timeout_lifted(&self) -> bool {
+        let expiry = self.pod.spec.as_ref().and_then(|spec| spec.expiry.as_ref());
+        expiry.is_some_and(|expiry| expiry.after_seconds == lifetime::EXPIRY_SECONDS_MAX)
     }
 }
 
@@ -305,7 +361,8 @@ pub(super) async fn pause(call: &RestRequest, id: &str, body: Body) -> Reply {
     // A paused sandbox must not time out. Extend the expiry instead of removing it, so that the
     // expiry action still applies after a resume.
     let expiry = found.pod.spec.as_ref().and_then(|spec| spec.expiry.clone());
-    if expiry.is_some() {
+    let has_expiry = expiry.is_some();
+    if has_expiry {
         found.set_timeout(lifetime::EXPIRY_SECONDS_MAX).await?;
     }
     let paused = match memory {
@@ -316,10 +373,17 @@ pub(super) async fn pause(call: &RestRequest, id: &str, body: Body) -> Reply {
             hibernated => hibernated.map(drop),
         },
     };
-    if paused.is_err() && expiry.is_some() {
+    if paused.is_err() && has_expiry {
         found.sandbox.set_expiry(expiry).await?;
     }
     paused?;
+    if has_expiry {
+        // A concurrent call may have set a timeout before the sandbox was paused.
+        let is_needed = |current: &E2bSandbox| {
+            current.run_state() != RunState::Running && !current.is_timeout_lifted()
+        };
+        found.set_timeout_if(call, lifetime::EXPIRY_SECONDS_MAX, &is_needed).boxed().await?;
+    }
     Ok(body::empty(StatusCode::NO_CONTENT))
 }
 
@@ -341,21 +405,33 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
     }
     let has_memory = matches!(previous, RunState::Suspended | RunState::Hibernated);
     if has_memory && memory == Some(false) {
-        sandbox.stop(None).await?;
+        // The stop discards the memory, so the sandbox first gets its resources back. That its
+        // memory cannot be restored is a reason to reboot.
+        let resumed = queue::cancel_on_drop(sandbox, call.api.tasks(), sandbox.resume().boxed());
+        if let Err(error) = resumed.await
+            && hibernation::lasting_run_state(&sandbox.pod().await?) != Some(RunState::Running)
+        {
+            return Err(error.into());
+        }
+        sandbox.stop(Some(0)).await?;
     }
     if previous == RunState::Running {
         // The idle policy may have paused it.
         if lifetime::suspension(&found.pod).is_some() {
             sandbox.resume().await?;
         }
-        sandbox.extend(Duration::from_secs(seconds.into())).await?;
+        if found.is_timeout_lifted() && seconds > 0 {
+            found.restore_timeout(call, seconds).await?;
+        } else {
+            sandbox.extend(Duration::from_secs(seconds.into())).await?;
+        }
     } else if has_memory && memory != Some(false) {
         queue::cancel_on_drop(sandbox, call.api.tasks(), sandbox.resume().boxed()).await?;
-        found.set_timeout(seconds).await?;
+        found.restore_timeout(call, seconds).await?;
     } else {
         let starting = sandbox.start(StartOptions::default()).boxed();
         queue::cancel_on_drop(sandbox, call.api.tasks(), starting).await?;
-        found.set_timeout(seconds).await?;
+        found.restore_timeout(call, seconds).await?;
         create::start_template(&call.api, sandbox, &found.record.template).boxed().await?;
     }
     let status = if previous == RunState::Running { StatusCode::OK } else { StatusCode::CREATED };
@@ -398,6 +474,11 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
         }
     });
     Ok(body::reply(StatusCode::CREATED, &results.collect::<Vec<_>>()))
+}
+
+fn is_denied(error: &Error) -> bool {
+    let reasons = ["POLICY_DENIED", "VALIDATING_POLICY_DENIED", "WEBHOOK_DENIED"];
+    error.api().is_some_and(|error| reasons.contains(&&*error.detail().reason))
 }
 
 fn is_refused(error: &Error) -> bool {
