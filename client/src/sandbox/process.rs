@@ -187,7 +187,7 @@ impl Process {
                 AttachInfo { offset, screen, terminal: true, input: true }
             }),
             Stream::Attach(attached) => match attached.next().await? {
-                Attach::Begun(v1::AttachBegun { offset, terminal, input, screen }) => {
+                Attach::Begun(v1::AttachBegun { offset, terminal, input, screen, .. }) => {
                     Some(AttachInfo { offset, screen, terminal, input })
                 }
                 other => {

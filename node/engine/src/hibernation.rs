@@ -1,6 +1,7 @@
 //! Hibernates a pod when its spec says so, and resumes it. A hibernated pod is a halted one that has
 //! a checkpoint, and its next execution restores that.
 
+mod calls;
 mod containers;
 mod import;
 mod inodes;
@@ -27,8 +28,8 @@ use boss_sandbox::{
     files::{self, Exit, ExitKind},
 };
 
-use self::containers::RestoredContainers;
 pub(super) use self::containers::wait_if_saved;
+use self::{calls::CallsWait, containers::RestoredContainers};
 use super::{
     Engine,
     container::Container,
@@ -76,6 +77,7 @@ pub(crate) struct HibernationState {
     /// Set for the one status that reserves that estimate in the quota, before the pod is frozen.
     is_reserving: bool,
     restored: RestoredContainers,
+    calls: CallsWait,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub(crate) enum HibernationEvent {
     Saved(Result<(), SaveFailure>),
     Fetched(Result<(), String>),
     BackoffElapsed,
+    /// The hibernation that this generation has asked for no longer waits for calls.
+    CallsAwaited(u32),
 }
 
 impl HibernationState {
@@ -183,6 +187,7 @@ impl Engine {
             }
             (Some(RunState::Hibernated), Stage::Awake) if !has_failed => match next_step(pod) {
                 SaveStep::Wait => {}
+                SaveStep::Save(_) if self.awaits_calls(uid, request) => {}
                 SaveStep::Save(indexes) => self.save(uid, &indexes),
                 SaveStep::Refuse(cause) => self.fail_save(uid, cause.into()),
             },
@@ -276,6 +281,7 @@ impl Engine {
             HibernationEvent::Saved(Ok(())) => self.halt_with_checkpoint(uid),
             HibernationEvent::Saved(Err(failure)) => self.continue_unsaved(uid, failure),
             HibernationEvent::Fetched(result) => self.finish_import(uid, result),
+            HibernationEvent::CallsAwaited(generation) => self.end_wait_for_calls(uid, generation),
             HibernationEvent::BackoffElapsed => {
                 let Some(pod) = self.pods.get_mut(uid) else { return };
                 pod.hibernation.is_backing_off = false;

@@ -14,6 +14,8 @@ struct State {
     busy: usize,
     /// A counter that is incremented at the start and at the end of every use.
     uses: u64,
+    /// The number of uses in progress that a hibernation would break.
+    uninterruptible: usize,
     wake_state: WakeState,
 }
 
@@ -48,7 +50,27 @@ pub(crate) enum WakeError {
 #[must_use = "the pod is busy only while this is held"]
 pub(crate) struct BusyGuard(Activity);
 
+/// A guard for a use that cannot continue after a hibernation.
+#[must_use = "a hibernation waits only while this is held"]
+pub(crate) struct UninterruptibleGuard(Activity);
+
 impl Activity {
+    /// Asks the hibernations that Boss chooses to wait until the guard is dropped.
+    pub(crate) fn uninterruptible(&self) -> UninterruptibleGuard {
+        self.0.send_modify(|state| state.uninterruptible += 1);
+        UninterruptibleGuard(self.clone())
+    }
+
+    /// Whether a hibernation would break no use.
+    pub fn is_interruptible(&self) -> bool {
+        self.0.borrow().uninterruptible == 0
+    }
+
+    /// Resolves when a hibernation would break no use.
+    pub async fn until_interruptible(&self) {
+        let _ = self.0.subscribe().wait_for(|state| state.uninterruptible == 0).await;
+    }
+
     /// Begins a use. Requests that an idle pod be woken, but does not wait for it.
     pub(crate) fn busy(&self) -> BusyGuard {
         self.0.send_if_modified(|state| {
@@ -119,6 +141,12 @@ impl Activity {
         let mut states = self.0.subscribe();
         let state = states.wait_for(|state| predicate(&state.wake_state)).await;
         state.expect("`self` holds the sender, so the channel is open").wake_state.clone()
+    }
+}
+
+impl Drop for UninterruptibleGuard {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|state| state.uninterruptible -= 1);
     }
 }
 

@@ -79,6 +79,12 @@ impl MemoryState {
         self.0.measurement.borrow().report.clone()
     }
 
+    /// Whether the node is about to run out of memory.
+    pub fn is_short(&self) -> bool {
+        let Measurement { headroom, swappable_bytes, .. } = *self.0.measurement.borrow();
+        headroom.free_bytes + swappable_bytes < headroom.reserve()
+    }
+
     /// The memory that swapping can free.
     pub fn swappable_bytes(&self) -> u64 {
         self.0.measurement.borrow().swappable_bytes

@@ -8,7 +8,9 @@ mod files;
 mod node_calls;
 mod pauses;
 mod port_forward;
+mod resumable_attach;
 mod resumable_exec;
+mod resumable_files;
 mod reverse;
 mod webhooks;
 
@@ -204,7 +206,11 @@ impl Pods for PodsService {
             ) => true,
             Some(attach_request::Body::Start(_)) | None => false,
         });
-        self.open::<streams::Attach>(authorized, &start, input).await
+        if start.signal != 0 {
+            return self.open::<streams::Attach>(authorized, &start, input).await;
+        }
+        let responses = resumable_attach::start(self, &authorized, start, input).await?;
+        Ok(self.while_authorized(authorized, responses))
     }
 
     async fn copy(
@@ -220,10 +226,7 @@ impl Pods for PodsService {
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         let direction = if start.into_pod { "into" } else { "out of" };
         Subject::set(&request, |_| format!("{pod} {direction} {}", start.path));
-        // The files exist until the pod is deleted.
-        let requirement = PodRequirement { subresource: "exec", must_be_active: false };
-        let authorized =
-            self.authorize_pod(caller, &pod, &mut start.container, requirement).await?;
+        let authorized = self.authorize_pod(caller, &pod, &mut start.container, FILES).await?;
         self.check_webhooks(&authorized, webhooks::Connection::without_command(&start.container))
             .await?;
         if start.path.is_empty() || start.path.contains('\0') {
@@ -366,6 +369,8 @@ struct PodRequirement {
 }
 
 const EXEC: PodRequirement = PodRequirement { subresource: "exec", must_be_active: true };
+/// Files and command records exist until the pod is deleted, and a retried start must find them.
+const FILES: PodRequirement = PodRequirement { subresource: "exec", must_be_active: false };
 /// Attaching works on a terminated pod, because its node still has the program's last output and
 /// exit status.
 const ATTACH: PodRequirement = PodRequirement { subresource: "attach", must_be_active: false };

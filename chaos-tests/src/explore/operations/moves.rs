@@ -1,5 +1,6 @@
 //! Moves sandboxes, alone or by a drain, also while an agent or the server is killed.
 
+use boss_client::Sandbox;
 use boss_proto::hibernation as moves;
 
 use super::{Done, Operation, hibernation, kills};
@@ -13,6 +14,7 @@ use crate::explore::{
 
 pub(super) const OPERATIONS: &[Operation] = &[
     operation!("move", Model::exists, move_sandbox).weight(5),
+    operation!("move-with-calls", Model::is_running, move_with_calls).weight(3),
     operation!("move-with-kill", Model::is_running, move_with_kill).on_cluster().weight(2),
     operation!("drain", Model::exists, drain).on_cluster(),
     operation!("drain-with-kill", Model::exists, drain_with_kill).on_cluster(),
@@ -33,6 +35,35 @@ async fn move_sandbox(world: &mut World, step: Step) -> Done {
         return Err(Guarantee::DoesWhatItSays.violated(summary, source));
     }
     Ok(())
+}
+
+/// A running exec and a download that nobody reads meanwhile see only a delay.
+async fn move_with_calls(world: &mut World, step: Step) -> Done {
+    const FILE: &str = "/usr/bin/python3";
+    let failed = |detail: String| Guarantee::DoesWhatItSays.violated("a move fails a call", detail);
+    let script = "print(1,flush=True);__import__('time').sleep(3);print(input())";
+    let line = format!("exec -i {} -- python3 -c {script}", checks::target(world, step.slot).await);
+    let exec = world.spawn(tenant(step.slot), &line, Some("2"));
+    checks::eventually(async || {
+        let has_started = !exec.stdout().is_empty() || !exec.process().is_running();
+        has_started.then_some(()).ok_or_else(|| failed(exec.stderr()))
+    })
+    .await?;
+    world.note(format!("start to read {FILE}"));
+    let client = world.cluster.client(1);
+    let files = Sandbox::named(&client, tenant(step.slot), &world.name(step.slot)).files();
+    let reader = files.open(FILE, 0, None).await;
+    move_sandbox(world, step).await?;
+    let download = async {
+        let (mut reader, mut read) = (reader?, Vec::new());
+        while let Some(bytes) = reader.next().await? {
+            read.extend(bytes);
+        }
+        files.read(FILE, usize::MAX).await.map(|whole| whole == read)
+    };
+    let (download, output) = (download.await, world.finish(exec).await?);
+    let is_whole = matches!(download, Ok(true)) && output.code == 0 && output.stdout == "1\n2\n";
+    is_whole.then_some(()).ok_or_else(|| failed(format!("{download:?} {output:?}")))
 }
 
 /// The outcome of this move is unknown, but the sandbox must be whole afterwards.

@@ -9,7 +9,8 @@ use boss_chaos_tests::{
     snapshots::shell,
     wait,
 };
-use boss_client::sandbox::{Command, Event, Process};
+use boss_client::sandbox::{AttachOptions, Command, Event, Process};
+use boss_proto::hibernation;
 
 use super::node_of;
 use crate::hibernation::{cluster, large_counter, start};
@@ -70,7 +71,78 @@ async fn an_exec_loses_neither_input_nor_output_when_its_pod_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn short_execs_run_exactly_once_while_their_pod_moves() {
+async fn an_attached_client_loses_neither_input_nor_output_when_its_pod_moves() {
+    let Some(cluster) = two_nodes().await else { return };
+    let mut pod = counter("agent");
+    let container = &mut pod.spec.as_mut().unwrap().containers[0];
+    (container.command, container.stdin) = (vec!["cat".to_owned()], true);
+    let sandbox = start(&cluster.client(1), pod).await;
+    let sent: Vec<u8> = (0..=250).cycle().take(24 * MIB).collect();
+    let mut process = sandbox.attach(AttachOptions::default()).await.unwrap();
+    process.attach_info().await.unwrap();
+    let input = process.input();
+    let mut received = Vec::new();
+    let read = async {
+        for length in [MIB, 8 * MIB] {
+            read_until(&mut process, &mut received, length).await;
+            let more = read_until(&mut process, &mut received, length + 4 * MIB);
+            tokio::join!(sandbox.move_to(None), more).0.unwrap();
+        }
+        read_until(&mut process, &mut received, sent.len()).await;
+    };
+    tokio::join!(input.write(sent.clone()), Box::pin(read));
+    assert!(received == sent, "the output differs from the input");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_transfers_continue_when_their_pod_moves() {
+    let Some(cluster) = two_nodes().await else { return };
+    let sandbox = start(&cluster.client(1), counter("agent")).await;
+    let files = sandbox.files();
+    let contents: Vec<u8> = (0..=250).cycle().take(24 * MIB).collect();
+
+    // The move waits for an upload.
+    let mut writer = files.create("/data/large", None).await.unwrap();
+    writer.write(contents[..16 * MIB].to_vec()).await.unwrap();
+    let upload = async {
+        let is_paused = |pod: &_| wait::holds(hibernation::is_requested(pod), "it is being copied");
+        cluster.wait_for_pod("agent", "is paused for its move", is_paused).await;
+        writer.write(contents[16 * MIB..].to_vec()).await.unwrap();
+        writer.finish().await.unwrap();
+    };
+    tokio::join!(sandbox.move_to(None), Box::pin(upload)).0.unwrap();
+
+    // It does not wait for downloads, which continue.
+    let mut reader = files.open("/data/large", 0, None).await.unwrap();
+    let mut download = sandbox.read_archive("/data").await.unwrap();
+    let mut read = reader.next().await.unwrap().unwrap().to_vec();
+    let mut archive = download.next().await.unwrap().unwrap().to_vec();
+    sandbox.move_to(None).await.unwrap();
+    while let Some(bytes) = reader.next().await.unwrap() {
+        read.extend(bytes);
+    }
+    while let Some(bytes) = download.next().await.unwrap() {
+        archive.extend(bytes);
+    }
+    assert!(read == contents, "the download differs from the upload");
+    // The archive has the headers of the directory and the file first.
+    assert!(archive[1_024..].starts_with(&contents), "the archive differs from the upload");
+
+    // A download never mixes two versions of a file.
+    let mut reader = files.open("/data/large", 0, None).await.unwrap();
+    files.write("/data/large", vec![7; contents.len()]).await.unwrap();
+    sandbox.move_to(None).await.unwrap();
+    let error = loop {
+        match reader.next().await {
+            Ok(bytes) => assert!(bytes.is_some(), "the download has ended without an error"),
+            Err(error) => break error.to_string(),
+        }
+    };
+    assert!(error.contains("changed while the pod was paused"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_execs_and_file_calls_run_exactly_once_while_their_pod_moves() {
     let Some(cluster) = two_nodes().await else { return };
     let sandbox = start(&cluster.client(1), counter("agent")).await;
     let is_moving = Cell::new(true);
@@ -89,7 +161,17 @@ async fn short_execs_run_exactly_once_while_their_pod_moves() {
             assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
         }
     };
-    tokio::join!(Box::pin(moves), Box::pin(execs("a")), Box::pin(execs("b")));
+    let file_calls = async {
+        let files = sandbox.files();
+        while is_moving.get() {
+            files.make_dir("/d", None).await.unwrap();
+            files.write("/d/a", "x").await.unwrap();
+            files.rename("/d/a", "/d/b").await.unwrap();
+            assert_eq!(files.read("/d/b", MIB).await.unwrap(), b"x");
+            files.remove("/d", true).await.unwrap();
+        }
+    };
+    tokio::join!(Box::pin(moves), Box::pin(execs("a")), Box::pin(execs("b")), Box::pin(file_calls));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,6 +35,10 @@ pub struct Record {
     /// The size of the input that the caller of an exec has sent so far.
     #[serde(default)]
     pub input_bytes: u64,
+    /// Whether `input_bytes` instead counts the input of all clients, as for the main process of a
+    /// sandbox without a shim.
+    #[serde(default)]
+    pub counts_all_input: bool,
     /// The outcome, or `None` while the command runs.
     pub end: Option<CommandOutcome>,
 }
@@ -96,7 +100,7 @@ impl Record {
             None => ((!is_running).then(CommandOutcome::lost), output::length(dir)?),
         };
         let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        Ok(Some(Self { id, spec, started_at_us, pid, input_bytes: 0, output_bytes, end }))
+        Ok(Some(Self { id, spec, started_at_us, pid, output_bytes, end, ..Self::default() }))
     }
 
     /// Returns the start time, reading only the first line.

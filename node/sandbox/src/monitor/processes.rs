@@ -94,6 +94,7 @@ impl Processes {
         main.record.id = MAIN_PROCESS_ID.to_owned();
         main.record.started_at_us = running.started_at_us;
         main.record.pid = if plan.shim.is_some() { 0 } else { sandbox_pid };
+        main.record.counts_all_input = plan.shim.is_none();
         main.record.spec = Spec {
             args: program.into_iter().chain(&plan.spec.args).cloned().collect(),
             stdin: attachment.input,

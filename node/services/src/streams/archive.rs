@@ -52,6 +52,7 @@ async fn run(
     output: &Output<Archive>,
 ) -> Result<Totals, SandboxFailure> {
     let index = &call.context.index;
+    let _uninterruptible = call.protect(start.operation());
     let access = call.files(start.target.as_ref(), false).await?;
     let access = access.ok_or_else(|| failure(NOT_RUNNING, Error::NoSandbox))?;
     let sandbox = &access.sandbox;

@@ -65,7 +65,14 @@ impl AttachStream {
         };
         let (output, received) = mpsc::channel(1);
         let attached = guest.open(request, Io { input: input.boxed(), output });
-        tokio::join!(attached, forward(received, &self.output, response)).0
+        let mut input_offset = None;
+        let forwarding = forward(received, &self.output, |output| {
+            if let guest::Output::Record(record) = &output {
+                input_offset = record.counts_all_input.then_some(record.input_bytes);
+            }
+            response(output, input_offset)
+        });
+        tokio::join!(attached, forwarding).0
     }
 }
 
@@ -73,11 +80,17 @@ async fn signal(guest: &dyn Guest, number: u32) -> Result<(), guest::Error> {
     guest.signal(i32::try_from(number).unwrap_or_default()).await
 }
 
-fn response(output: guest::Output) -> Option<v1::AttachResponse> {
+fn response(output: guest::Output, input_offset: Option<u64>) -> Option<v1::AttachResponse> {
     let skipped_bytes = if let guest::Output::Skipped(bytes) = output { bytes } else { 0 };
     let body = match output {
         guest::Output::Attached(guest::Attached { offset, terminal, input, screen }) => {
-            Response::Begun(v1::AttachBegun { offset, terminal, input, screen: screen.into() })
+            Response::Begun(v1::AttachBegun {
+                offset,
+                terminal,
+                input,
+                screen: screen.into(),
+                input_offset,
+            })
         }
         guest::Output::Stdout(bytes) => Response::Output(bytes),
         guest::Output::Stderr(bytes) => Response::ErrorOutput(bytes),

@@ -12,7 +12,7 @@ use boss_node_runtime::guest;
 use boss_proto::{
     commands::{NOT_RUNNING, SANDBOX_ERROR, TOO_MANY_COMMANDS},
     ids::Uid,
-    v1::{ContainerRef, SandboxFailure},
+    v1::{ContainerRef, SandboxFailure, file_start::Operation},
 };
 use tokio::{
     io::{ReadHalf, WriteHalf},
@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{StreamContext, guest::shorten};
 use crate::{
-    activity::{BusyGuard, WakeError},
+    activity::{BusyGuard, UninterruptibleGuard, WakeError},
     file_access::FileAccess,
     sandbox::Sandbox,
 };
@@ -82,6 +82,13 @@ impl Call<'_> {
             Some(true) => Err(failure(NOT_RUNNING, "the pod is being deleted")),
             None => Err(guest_failure(guest::Error::NotRunning)),
         }
+    }
+
+    /// Delays a hibernation for an operation that changes files. The server can repeat the others.
+    pub(super) fn protect(&self, operation: Operation) -> Option<UninterruptibleGuard> {
+        use Operation::{MakeDirectory, Move, Remove, Unpack, Write};
+        matches!(operation, Write | Unpack | MakeDirectory | Move | Remove)
+            .then(|| self.context.index.activity(&self.uid).uninterruptible())
     }
 
     /// Wakes the pod if it is idle.

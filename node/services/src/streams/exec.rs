@@ -5,6 +5,7 @@ use std::time::Duration;
 use boss_node_runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start};
 use boss_proto::{
     commands::exec_spec,
+    intent::SandboxClass,
     streams::Exec,
     v1::{self, exec_request::Body as Request, exec_response::Body as Response},
 };
@@ -28,7 +29,13 @@ impl ExecStream {
     /// Runs the command to completion. Dropping the future hangs up on a command that has no
     /// session.
     pub(super) async fn run(mut self) -> Result<(), Error> {
-        let guest = self.sandbox.guest();
+        let (guest, uid) = (self.sandbox.guest(), self.sandbox.id.uid.as_str().into());
+        // A VM's snapshot lacks the data that is on its way to and from the program.
+        let class = self.sandbox.runtime.description().class();
+        let is_lost_in_hibernation = matches!(class, SandboxClass::Microvm | SandboxClass::Vm)
+            && self.start.session.is_empty();
+        let _uninterruptible =
+            is_lost_in_hibernation.then(|| self.index.activity(&uid).uninterruptible());
         let mut outcome = self.open(&*guest).await;
         if matches!(outcome, Err(guest::Error::Unsupported(Feature::Sessions)))
             && !self.start.command.is_empty()
@@ -40,7 +47,7 @@ impl ExecStream {
         }
         // Any other end may only be the hibernation, after which the program continues.
         if !matches!(outcome, Ok(Some(Outcome::Exited(_)))) {
-            until_awake(&self.index, &self.sandbox.id.uid.as_str().into()).await;
+            until_awake(&self.index, &uid).await;
         }
         match outcome.map_err(|error| Error::from_guest(&self.sandbox.container, error))? {
             Some(outcome) => self.finish(outcome).await,

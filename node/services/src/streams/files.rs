@@ -55,6 +55,7 @@ async fn run(
         FileStart::decode(request.clone()).map_err(|error| failure(SANDBOX_ERROR, error))?;
     let is_long_lived =
         matches!(start.operation(), Operation::Watch | Operation::Sftp | Operation::Listen);
+    let _uninterruptible = call.protect(start.operation());
     let _slot = match start.operation() {
         Operation::Watch => WATCHES.try_acquire(&call.uid),
         Operation::Sftp | Operation::Listen => SFTP_SESSIONS.try_acquire(&call.uid),

@@ -91,7 +91,7 @@ pub(super) fn chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
 pub(super) async fn forward<P: Purpose>(
     mut receiver: mpsc::Receiver<guest::Output>,
     sender: &Output<P>,
-    response: impl Fn(guest::Output) -> Option<P::FromNode>,
+    mut response: impl FnMut(guest::Output) -> Option<P::FromNode>,
 ) {
     while let Some(output) = receiver.recv().await {
         for output in split_to_fit(output) {

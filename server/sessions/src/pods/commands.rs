@@ -25,17 +25,12 @@ use futures_util::{StreamExt, TryStreamExt, future::ready, stream};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{
-    ATTACH, AuthorizedPod, Caller, PodRequirement, PodsService, ResponseStream, SIGNAL_MAX,
-    exec_options,
+    ATTACH, AuthorizedPod, Caller, FILES, PodsService, ResponseStream, SIGNAL_MAX, exec_options,
     node_calls::{failure_to_status, interrupted, pod_of},
     read_start,
 };
 use crate::access::relay_until_revoked;
 
-/// Command records exist until the pod is deleted, and a retried start must find them, so
-/// terminated pods are accepted.
-const COMMAND_ACCESS: PodRequirement =
-    PodRequirement { subresource: "exec", must_be_active: false };
 /// The longest delay before streamed input is offered again to a command that had no room for it.
 const INPUT_DELAY_MAX: Duration = Duration::from_millis(100);
 
@@ -208,7 +203,7 @@ impl PodsService {
         caller: Caller,
         target: &mut ContainerRef,
     ) -> Result<AuthorizedPod, Error> {
-        self.authorize_pod(caller, &pod_of(target), &mut target.container, COMMAND_ACCESS).await
+        self.authorize_pod(caller, &pod_of(target), &mut target.container, FILES).await
     }
 
     /// Authorizes access to an existing process. The main process needs the same permission as in

@@ -4,7 +4,6 @@ use std::future::ready;
 
 use boss_proto::{
     key::Key,
-    streams::Archive,
     v1::{
         CallEnd, ContainerRef, CopyRequest, CopyResponse, CopyStart, FileRequest, FileResponse,
         FileStart, copy_request, copy_response, file_request, file_response, file_start::Operation,
@@ -14,7 +13,7 @@ use boss_server_access::error::{Error, status};
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use tonic::{Response, Status};
 
-use super::{AuthorizedPod, PodsService, ResponseStream};
+use super::{AuthorizedPod, PodsService, ResponseStream, resumable_files};
 
 impl PodsService {
     pub(super) async fn copy_archive(
@@ -23,12 +22,9 @@ impl PodsService {
         start: CopyStart,
         input: BoxStream<'static, CopyRequest>,
     ) -> Result<Response<ResponseStream<CopyResponse>>, Status> {
-        let AuthorizedPod { node, holder, .. } = &authorized;
         let pod = authorized.pod.clone();
         let input = input.map(to_file_request).boxed();
-        let responses = self
-            .sessions
-            .stream::<Archive>(node, holder.clone(), &to_file_start(start), input)
+        let responses = resumable_files::start(self, &authorized, to_file_start(start), input)
             .await?
             .try_filter_map(move |response| ready(to_copy_response(response, &pod)));
         Ok(self.while_authorized(authorized, responses.boxed()))

@@ -8,15 +8,14 @@ use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,
     streams::Archive,
     v1::{
-        FileEvent, FileRequest, FileResponse, FileStart, file_event::Type,
-        file_request::Body as RequestBody, file_response::Body as ResponseBody,
-        file_start::Operation, files_server::Files,
+        FileRequest, FileResponse, FileStart, file_request::Body as RequestBody,
+        file_response::Body as ResponseBody, file_start::Operation, files_server::Files,
     },
 };
 use boss_server_access::{audit::Subject, error::Error};
 use bytes::Bytes;
 use futures_util::{
-    StreamExt, TryStreamExt,
+    StreamExt,
     stream::{self, BoxStream},
 };
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -25,8 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{
     AuthorizedPod, Caller, PodsService, ResponseStream, after_start, exec_options,
     node_calls::{failure_to_status, interrupted, pod_of},
-    pauses::Pauses,
-    read_start,
+    read_start, resumable_files,
 };
 
 /// Linux's `PATH_MAX`, without the zero byte.
@@ -70,34 +68,30 @@ impl Files for PodsService {
             // Keep the input open, because closing it would cancel a file watch.
             _ => stream::pending().boxed(),
         };
-        // Older sandboxes have only the archive calls, which take no user.
-        if is_archive(&start) && start.user.is_empty() {
-            // The empty request aborts an upload that the caller has closed without its end.
-            let contents = contents.chain(stream::iter([FileRequest::default()])).boxed();
-            let responses = self.open::<Archive>(authorized, &start, contents).await?.into_inner();
-            let responses = responses.map(|response| match response?.body {
-                Some(ResponseBody::Failure(failure)) => Err(failure_to_status(failure)),
-                body => Ok(FileResponse { body }),
-            });
-            return Ok(Response::new(responses.boxed()));
-        }
-        let is_watch = start.operation() == Operation::Watch;
-        let pauses = is_watch.then(|| Pauses::new(self, &authorized, &container));
-        let mut responses = self.call_files(&authorized, &start, contents).await?;
-        if let Some(pauses) = pauses {
-            responses = continue_watch(pauses, start, responses);
-        }
-        Ok(self.while_authorized(authorized, responses))
+        let responses = resumable_files::start(self, &authorized, start, contents).await?;
+        let responses = responses.map(|response| match response?.body {
+            Some(ResponseBody::Failure(failure)) => Err(failure_to_status(failure)),
+            body => Ok(FileResponse { body }),
+        });
+        Ok(self.while_authorized(authorized, responses.boxed()))
     }
 }
 
 impl PodsService {
-    async fn call_files(
+    /// Passes the operation to the node once.
+    pub(super) async fn call_files(
         &self,
         authorized: &AuthorizedPod,
         start: &FileStart,
         contents: BoxStream<'static, FileRequest>,
     ) -> Result<ResponseStream<FileResponse>, Status> {
+        // Older sandboxes have only the archive calls, which take no user.
+        if is_archive(start) && start.user.is_empty() {
+            let AuthorizedPod { pod, node, holder, .. } = authorized;
+            // The empty request aborts an upload that the caller has closed without its end.
+            let contents = contents.chain(stream::iter([FileRequest::default()]));
+            return self.stream::<Archive>(node, holder.clone(), pod, start, contents).await;
+        }
         // Do not pass the start message as `head`, which may be delivered twice.
         let (reader, writer) =
             tokio::io::split(self.call_node(authorized, "files", Bytes::new()).await?);
@@ -110,49 +104,12 @@ impl PodsService {
                 never = &mut sending => never,
             };
             match response.body {
-                Some(ResponseBody::Failure(failure)) => Err(failure_to_status(failure)),
-                Some(ResponseBody::End(_)) => Ok(Some((response, None))),
+                Some(ResponseBody::Failure(_) | ResponseBody::End(_)) => Ok(Some((response, None))),
                 _ => Ok(Some((response, Some((frames, sending))))),
             }
         });
         Ok(responses.boxed())
     }
-}
-
-/// Starts a watch again after each pause, and tells the caller that it may have missed events.
-fn continue_watch(
-    pauses: Pauses,
-    start: FileStart,
-    responses: ResponseStream<FileResponse>,
-) -> ResponseStream<FileResponse> {
-    let state = (pauses, start, responses, false);
-    let responses =
-        stream::try_unfold(state, |(mut pauses, start, mut responses, has_begun)| async move {
-            let mut result = responses.try_next().await;
-            while result.is_err()
-                && let Some(authorized) = Box::pin(pauses.wait_for_end()).await
-            {
-                let no_input = stream::pending().boxed();
-                let Ok(next) = pauses.service().call_files(&authorized, &start, no_input).await
-                else {
-                    continue;
-                };
-                responses = next;
-                result = responses.try_next().await;
-                // The first response confirms the watch.
-                if has_begun
-                    && let Ok(Some(FileResponse { body: Some(body @ ResponseBody::Info(_)) })) =
-                        &mut result
-                {
-                    *body = ResponseBody::Event(FileEvent {
-                        path: String::new(),
-                        r#type: Type::Overflow.into(),
-                    });
-                }
-            }
-            Ok(result?.map(|response| (response, (pauses, start, responses, true))))
-        });
-    responses.boxed()
 }
 
 /// Writes the start and the contents to the node. Never resolves: if the node stops reading, its

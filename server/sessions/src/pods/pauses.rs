@@ -1,5 +1,7 @@
 //! Recognizes that a move, or a hibernation that Boss has chosen, has interrupted a call.
 
+mod input;
+
 use std::sync::Arc;
 
 use boss_proto::{
@@ -10,7 +12,8 @@ use boss_proto::{
 use boss_raft_state::{Record, View};
 use boss_server_access::error::Error;
 
-use super::{AuthorizedPod, Caller, EXEC, PodsService, get_pod};
+pub(super) use self::input::Input;
+use super::{AuthorizedPod, Caller, EXEC, PodRequirement, PodsService, get_pod};
 use crate::{
     access::{PodAccess, PodOperation},
     waking::IfHibernated,
@@ -23,6 +26,7 @@ pub(super) struct Pauses {
     caller: Caller,
     pod: Key,
     container: String,
+    requirement: PodRequirement,
     run: Run,
 }
 
@@ -48,7 +52,12 @@ impl Run {
 }
 
 impl Pauses {
-    pub(super) fn new(service: &PodsService, authorized: &AuthorizedPod, container: &str) -> Self {
+    pub(super) fn new(
+        service: &PodsService,
+        authorized: &AuthorizedPod,
+        container: &str,
+        requirement: PodRequirement,
+    ) -> Self {
         let view = service.reads.view();
         let uid = &*authorized.holder.pod_uid;
         let record = view.get(&authorized.pod).filter(|record| record.has_uid(uid));
@@ -62,6 +71,7 @@ impl Pauses {
             caller,
             pod: authorized.pod.clone(),
             container: container.to_owned(),
+            requirement,
             run: Run::of(&view, authorized),
         }
     }
@@ -73,11 +83,12 @@ impl Pauses {
     /// Waits until the sandbox runs again, and authorizes the caller for its current pod. Returns
     /// `None` if there was no further pause, or its owner has asked for it.
     pub(super) async fn wait_for_end(&mut self) -> Option<AuthorizedPod> {
-        let Self { service, caller, pod, container, run } = self;
+        let Self { service, caller, pod, container, requirement, run } = self;
         let view = service.view().await.ok()?;
         run.has_ended(get_pod(&view, pod, caller.pod_uid.as_deref()).ok()?).then_some(())?;
         drop(view);
-        let authorized = service.authorize_pod(caller.clone(), pod, container, EXEC).await.ok()?;
+        let authorized =
+            service.authorize_pod(caller.clone(), pod, container, *requirement).await.ok()?;
         *run = Run::of(&service.reads.view(), &authorized);
         Some(authorized)
     }

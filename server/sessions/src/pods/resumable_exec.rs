@@ -1,8 +1,6 @@
 //! Relays an exec that has no session. If its pod is moved, or hibernated to make room, the server
 //! attaches to the restored program again, so that any client sees only a delay.
 
-mod input;
-
 use std::sync::Arc;
 
 use boss_proto::{
@@ -16,14 +14,16 @@ use futures_util::{
 use tokio::sync::{Mutex, oneshot};
 use tonic::{Response, Status};
 
-use self::input::Input;
-use super::{AuthorizedPod, PodsService, ResponseStream, pauses::Pauses};
+use super::{
+    AuthorizedPod, EXEC, PodsService, ResponseStream,
+    pauses::{Input, Pauses},
+};
 
 struct Relay {
     pauses: Pauses,
     /// The request that resumes the program. Its `after` counts the output that was relayed.
     resume: ExecStart,
-    input: Arc<Mutex<Input>>,
+    input: Arc<Mutex<Input<ExecRequest>>>,
     output: ResponseStream<ExecResponse>,
 }
 
@@ -38,7 +38,7 @@ where
     P: Purpose<Request = ExecStart, ToNode = ExecRequest, FromNode = ExecResponse>,
 {
     let id = format!("exec-{:016x}", service.sessions.deps.clock.random_u64());
-    let pauses = Pauses::new(service, &authorized, &start.container);
+    let pauses = Pauses::new(service, &authorized, &start.container, EXEC);
     let AuthorizedPod { access, pod, node, holder } = &authorized;
     // The output cannot end while its reader is stalled, so the input ends by itself.
     let input = input.take_until(service.until_revoked(access.clone())).boxed();

@@ -83,9 +83,9 @@ impl Clients {
             // Input that was sent just before a detach is still delivered.
             let unread_max = if is_connected { 0 } else { COMMAND_UNREAD_INPUT_BYTES_MAX };
             if stdio.unread_input_bytes() <= unread_max {
-                let is_owner = client.is_owner;
+                let is_counted = client.is_owner || record.counts_all_input;
                 let mut apply = |frame: AttachFrame| {
-                    if is_owner && let AttachFrame::Input(bytes) = &frame {
+                    if is_counted && let AttachFrame::Input(bytes) = &frame {
                         record.input_bytes += bytes.len() as u64;
                     }
                     stdio.apply(frame);

@@ -104,6 +104,8 @@ impl Processes {
     pub(in crate::monitor) fn continue_main(&mut self, saved: SavedProcess) {
         let main = &mut self.table[MAIN];
         main.clients.expected_starter = None;
+        main.record.input_bytes = saved.record.input_bytes;
+        main.record.counts_all_input = saved.record.counts_all_input;
         if saved.is_resumable {
             main.stdio.output.is_resumable = true;
             self.resumable_until = time::boottime() + super::AWAITED_TIMEOUT;
@@ -160,7 +162,11 @@ fn describe(process: &mut Process, stdio: SavedStdio, keeps_execs: bool) -> Save
         unread_input: process.stdio.unread_input.iter().copied().collect(),
         is_input_complete: process.stdio.is_input_complete,
         recent_output: output
-            .since(if awaits_caller { output.oldest() } else { output.start() })
+            .since(if awaits_caller || (keeps_execs && output.is_resumable) {
+                output.oldest()
+            } else {
+                output.start()
+            })
             .map(|chunk| (chunk.stream, chunk.data))
             .collect(),
         screen: process.stdio.screen.as_mut().map(|screen| screen.render().unwrap_or_default()),
