@@ -225,7 +225,7 @@ mod tests {
             let view = registry_of(manifest::from_yaml(&text).unwrap());
             let namespace = view.get(&Key::cluster(Kind::Namespace, "n")).unwrap();
             let names = |view: &View| -> Vec<String> {
-                next_deletions(view, namespace)
+                next_deletions(view, namespace, |_| true)
                     .iter()
                     .map(|record| record.key.name.clone())
                     .collect()

@@ -19,7 +19,7 @@ use boss_raft_state::{
 };
 
 pub(super) use self::{
-    reclaim::{may_reclaim, reclaim},
+    reclaim::{may_reclaim, reclaim, reclaimable},
     warm::{is_warm, preempt_warm},
 };
 use super::{

@@ -331,6 +331,22 @@ fn only_borrowed_capacity_of_pods_that_allow_it_is_reclaimed_and_only_up_to_the_
 }
 
 #[test]
+fn a_group_reclaims_borrowed_capacity_only_if_that_makes_room_for_all_its_members() {
+    for (guaranteed, allowing, expected) in [(3, 3, 3), (3, 2, 0), (2, 4, 0)] {
+        let guarantee = format!("{}: cpu={guaranteed}", queue::GUARANTEED);
+        let mut cluster = Simulation::new(4, ["", &guarantee], "");
+        for number in 0..4 {
+            cluster.request_with(&format!("a{number}"), 1, |pod| {
+                let policy = pod.spec.as_mut().unwrap().hibernation.get_or_insert_default();
+                policy.on_preemption = number < allowing;
+            });
+        }
+        cluster.join("bx1 bx2 bx3", 3);
+        assert_eq!(cluster.victims.len(), expected, "{guaranteed} {allowing}");
+    }
+}
+
+#[test]
 fn a_reclaimed_pod_asks_for_a_new_node_only_if_a_client_waits_for_it() {
     let mut cluster = Simulation::new(1, [""; 2], "");
     cluster.request("a1", 1);

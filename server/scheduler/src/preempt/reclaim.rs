@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use boss_proto::ids::NodeName;
+use boss_proto::{ids::NodeName, key::Key};
 use boss_raft_state::Record;
 
 use super::{Cause, Preemption, Simulation, is_resolvable_by_preemption, reprieve_order};
@@ -26,6 +26,38 @@ pub(crate) fn may_reclaim(cluster: &Cluster, pod: &Record) -> bool {
         && tenant.is_guaranteed(
             reserved().map(Amounts::requested).fold(tenant.used.plus(requested), Amounts::plus),
         )
+}
+
+/// Returns the pods that the members of a group could reclaim: none unless the guaranteed share
+/// covers all members.
+pub(crate) fn reclaimable<'c>(
+    cluster: &'c Cluster,
+    members: &[Arc<Record>],
+    can_hibernate: impl Fn(&Record) -> bool,
+) -> HashSet<&'c Key> {
+    let Some(first) = members.first().filter(|first| may_reclaim(cluster, first)) else {
+        return HashSet::new();
+    };
+    let own = cluster.shares.tenant(&first.key.namespace);
+    let requests = members.iter().map(|member| Amounts::requested(member));
+    if !own.is_guaranteed(requests.fold(own.used, Amounts::plus)) {
+        return HashSet::new();
+    }
+    let mut released: HashMap<&str, Amounts> = HashMap::new();
+    let is_reclaimable = |other: &&'c Arc<Record>| {
+        let tenant = cluster.shares.tenant(&other.key.namespace);
+        let sum = released.entry(&other.key.namespace).or_default();
+        let is_victim = other.key.namespace != first.key.namespace
+            && other.is_pod_matching(|other| other.hibernates_on_preemption)
+            && priority_of(other) <= priority_of(first)
+            && !tenant.is_guaranteed(tenant.used.minus(*sum))
+            && (cluster.is_terminating_or_preempted(other) || can_hibernate(other));
+        if is_victim {
+            *sum = sum.plus(Amounts::held(other));
+        }
+        is_victim
+    };
+    cluster.pods().map(|(other, _)| other).filter(is_reclaimable).map(|other| &other.key).collect()
 }
 
 /// Finds victims in namespaces that use more than their guaranteed share.

@@ -11,7 +11,7 @@ use crate::{
     blocked::Blocker,
     cluster::priority_of,
     groups::{self, Group, Packing},
-    preempt::{is_warm, may_reclaim},
+    preempt::{is_warm, reclaimable},
     queue::{QueuedPod, Signature},
     unsatisfiable,
 };
@@ -95,18 +95,23 @@ impl SchedulerState {
             Ok(()) if !self.blocked.is_quota_reserved(first, &quotas) => {}
             _ => return Some((Blocker::Turn, Vec::new())),
         }
-        // Only the search for victims knows how much can be reclaimed.
-        if may_reclaim(&self.cluster, first) {
-            return None;
-        }
-        let mut usage = self.with_reservations(first, context, |state| state.usage_against(first));
+        let mut usage =
+            self.with_reservations(first, context, |state| state.usage_against(members, context));
         groups::pack(&self.cluster, &earlier, &mut usage, |_| false);
         let (packing, left_over) = groups::pack(&self.cluster, members, &mut usage, |_| false);
         left_over.map(|_| (Blocker::Nodes, packing))
     }
 
-    /// Returns the usage of each node with its reservations, and without what the pod can preempt.
-    fn usage_against(&self, pod: &Record) -> HashMap<NodeName, NodeUsage> {
+    /// Returns the usage of each node with its reservations, and without what the group can preempt.
+    fn usage_against(
+        &self,
+        members: &[Arc<Record>],
+        context: &PlanContext<'_>,
+    ) -> HashMap<NodeName, NodeUsage> {
+        let pod = &*members[0];
+        let borrowers = reclaimable(&self.cluster, members, |other| {
+            (context.can_hibernate)(context.view, other)
+        });
         let mut usage = HashMap::new();
         for (name, candidate) in self.cluster.candidates() {
             usage.insert(
@@ -115,7 +120,9 @@ impl SchedulerState {
             );
         }
         for (other, node) in self.cluster.pods() {
-            if priority_of(other) >= priority_of(pod) && !is_warm(other) {
+            let is_preemptible = priority_of(other) < priority_of(pod)
+                && !self.cluster.protected.contains(&other.key);
+            if !is_preemptible && !is_warm(other) && !borrowers.contains(&other.key) {
                 continue;
             }
             // A copy is decoded, so that the stored record stays encoded.
