@@ -103,13 +103,15 @@ impl Drain<'_> {
         {
             sandbox = sandbox.field_manager(inodes::DRAIN_FIELD_MANAGER);
         }
-        let FailedMove { error, reason } = match move_away(&sandbox).await {
+        let failed = match move_away(&sandbox).await {
             Ok(moved) => {
                 self.print(format!("pods/{} {}", key.name, describe(&moved)));
                 return Outcome::Left;
             }
             Err(failed) => failed,
         };
+        let may_pass = failed.may_pass();
+        let FailedMove { error, reason } = failed;
         let now = match sandbox.pod().await {
             Err(sandbox::Error::NotFound(_)) => return Outcome::Left,
             now => now.ok(),
@@ -133,8 +135,7 @@ impl Drain<'_> {
             return Outcome::Failed;
         }
         let state = |pod: &Pod| (PodPhase::of(pod), run_state(pod), is_terminating(pod));
-        let may_pass = error.is_transient()
-            || matches!(&*reason, "NodeNotReady" | "TransferFailed" | "Interrupted")
+        let may_pass = may_pass
             || now.is_none_or(|now| {
                 state(&now) != state(pod)
                     || hibernation::active_move(&now).is_some()
@@ -189,6 +190,15 @@ impl Client {
         key: &'a Key,
         options: &'a DeleteOptions,
     ) -> BoxFuture<'a, bool> {
+        Box::pin(async { self.try_move_instead_of_evicting(key, options).await.unwrap_or(false) })
+    }
+
+    /// Like [`Self::move_instead_of_evicting`], but fails if a later attempt may move the pod.
+    pub fn try_move_instead_of_evicting<'a>(
+        &'a self,
+        key: &'a Key,
+        options: &'a DeleteOptions,
+    ) -> BoxFuture<'a, Result<bool, sandbox::Error>> {
         let try_move = async move {
             let mut pod = self.api::<Pod>(&*key.namespace).get(&key.name).await.ok()?;
             let name = pod.spec.as_ref()?.node_name.clone();
@@ -201,16 +211,19 @@ impl Client {
             let deadline = self.clock().monotonic() + SETTLE_TIMEOUT;
             while pod.spec.as_ref()?.node_name == name {
                 match Step::of(&pod, &node, &NodeDrain::default(), self.clock().unix_millis()) {
-                    Step::Move => return move_away(&sandbox).await.ok().map(drop),
+                    Step::Move => {
+                        let Err(failed) = move_away(&sandbox).await else { break };
+                        return failed.may_pass().then_some(Err(failed.error));
+                    }
                     Step::Wait if self.clock().monotonic() < deadline => {}
                     Step::Wait | Step::Judge(_) => return None,
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
                 pod = sandbox.pod().await.ok()?;
             }
-            Some(())
+            Some(Ok(true))
         };
-        Box::pin(async move { try_move.await.is_some() })
+        Box::pin(async move { try_move.await.unwrap_or(Ok(false)) })
     }
 }
 
@@ -229,6 +242,15 @@ pub(super) struct FailedMove {
 }
 
 /// Moves a sandbox to any other node.
+impl FailedMove {
+    /// Whether another attempt may succeed, such as after the end of a command outside the process tree.
+    fn may_pass(&self) -> bool {
+        self.error.is_transient()
+            || matches!(&*self.reason, "NodeNotReady" | "TransferFailed" | "Interrupted")
+            || self.error.to_string().contains("does not descend from the container's PID 1")
+    }
+}
+
 pub(super) async fn move_away(sandbox: &Sandbox) -> Result<Pod, FailedMove> {
     async fn read_last_move(sandbox: &Sandbox) -> Option<PodMove> {
         last_move(&sandbox.pod().await.ok()?).cloned()

@@ -193,7 +193,11 @@ pub(super) async fn evict(call: &ApiRequest, pod: &Key) -> Result<Response<Body>
     }
     let options = eviction.delete_options.unwrap_or_default().resolve(&call.params)?;
     // After a move the pod has another uid, which `kubectl drain` takes for its deletion.
-    if !call.client.move_instead_of_evicting(pod, &options).await {
+    let moved = call.client.try_move_instead_of_evicting(pod, &options).await;
+    // As with a disruption budget, `kubectl drain` then tries again.
+    if !moved
+        .map_err(|error| Status::too_many_requests(format!("cannot move the pod now: {error}")))?
+    {
         call.client.evict(pod, &options).await.map_err(|error| Status::for_object(&error, pod))?;
     }
     let mut success = status::success();

@@ -107,6 +107,27 @@ async fn a_drain_has_only_its_users_permissions_and_an_eviction_moves_a_sandbox(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_eviction_is_refused_while_only_a_command_keeps_its_sandbox_from_moving() {
+    let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
+    let Some(cluster) = cluster(spec, |_| ()).await else { return };
+    let (bossctl, mut pod) = (Bossctl::of(&cluster), counter("plain"));
+    pod.spec.get_or_insert_default().containers[0].init = Some(false);
+    let sandbox = start(&cluster.client(1), pod).await;
+    let source = node_of(&sandbox).await;
+    bossctl.succeed(&["command", "run", "-di", "--id", "outside", "plain", "--", "cat"]).await;
+    bossctl.succeed(&["cordon", &source]).await;
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "plain"}});
+    let mut api = rest::Api::for_cluster(&cluster).unwrap().connect().await.unwrap();
+    let path = "/api/v1/namespaces/default/pods/plain/eviction";
+    let refusal = api.create(path, &eviction).await.map(drop).unwrap_err().to_string();
+    assert!(refusal.contains("TooManyRequests"), "{refusal}");
+    bossctl.succeed(&["command", "follow", "-i", "plain", "outside"]).await;
+    assert_eq!(api.create(path, &eviction).await.unwrap().code, 201);
+    assert_ne!(node_of(&sandbox).await, source);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn forks_and_changes_of_a_sandbox_succeed_while_it_moves() {
     let spec = Spec { servers: 1, nodes: 2, ..Spec::default() };
     let Some(cluster) = cluster(spec, |_| ()).await else { return };

@@ -201,7 +201,7 @@ impl Source<'_> {
         };
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         Err(io::Error::other(format!(
-            "process {:?} does not descend from the container's PID 1: end it, or set init: true in the container",
+            "process {:?} does not descend from the container's PID 1: end it, or set init: true in the container (docker run --init)",
             name.trim_end()
         )))
     }
