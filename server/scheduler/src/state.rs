@@ -151,8 +151,9 @@ impl SchedulerState {
         self.cluster.protected = pods;
     }
 
-    /// Gives another model of the cluster the measured memory and the image lookups of this one.
+    /// Gives another model of the cluster the protected pods, the measured memory and the image lookups.
     pub fn copy_reports_to(&self, cluster: &mut Cluster) {
+        cluster.protected.clone_from(&self.cluster.protected);
         cluster.memory.clone_from(&self.cluster.memory);
         cluster.architectures.images.clone_from(&self.cluster.architectures.images);
     }

@@ -33,7 +33,9 @@ impl PlanInput<'_> {
 /// A rejected write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RejectedWrite {
-    /// The reason for the rejection.
+    /// The reason of the workload's event and condition.
+    pub(super) reason: &'static str,
+    /// The cause of the rejection.
     pub(super) message: String,
     /// The number of consecutive rejections.
     pub(super) count: u32,

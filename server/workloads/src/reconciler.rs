@@ -27,6 +27,8 @@ use super::{
     worklist::Worklist,
 };
 
+/// The reason for any rejected write other than a deletion.
+const FAILED_CREATE: &str = "FailedCreate";
 /// The number of writes admitted before the task yields. Admitting a thousand pods at once would
 /// delay even heartbeats.
 const ADMISSIONS_PER_YIELD: usize = 16;
@@ -275,13 +277,24 @@ impl<W: Workload> Reconciler<W> {
             }
             _ => false,
         };
+        let deleted = match &step.action {
+            Action::Delete(record) | Action::DeleteUnchanged(record) => Some(record.clone()),
+            _ => None,
+        };
         let write = match action_to_write(&self.admission, view, owner, step.action) {
             Ok(write) => write,
             Err(Refusal::WebhookPending { retry_after_ms, .. }) => {
                 return Some(retry_after_ms.into());
             }
             Err(refusal) => {
-                self.record_rejection(owner, view, &refusal.to_string(), false);
+                let (mut reason, mut message) = (FAILED_CREATE, refusal.to_string());
+                if let Some(record) = deleted {
+                    let name = display_name(record.kind(), &record.key.name);
+                    (reason, message) =
+                        ("FailedDelete", format!("failed to delete {name}: {message}"));
+                    self.failures.report(&record, W::NAME, reason, message.clone());
+                }
+                self.record_rejection(owner, view, reason, &message, false);
                 return None;
             }
         };
@@ -320,6 +333,7 @@ impl<W: Workload> Reconciler<W> {
                 self.record_rejection(
                     &pending.owner,
                     view,
+                    FAILED_CREATE,
                     &rejection.to_string(),
                     pending.is_status,
                 );
@@ -332,6 +346,7 @@ impl<W: Workload> Reconciler<W> {
         &mut self,
         owner: &Arc<Record>,
         view: &View,
+        reason: &'static str,
         message: &str,
         is_status: bool,
     ) {
@@ -345,12 +360,17 @@ impl<W: Workload> Reconciler<W> {
         let retries = previous.map_or(0, |rejection| rejection.count.saturating_add(1));
         let backoff_ms = RETRY_MS_MAX.min(RETRY_MS << retries.min(16));
         let retry_at_ms = now_ms + backoff_ms;
-        let rejection =
-            RejectedWrite { message: message.to_owned(), count: retries, retry_at_ms, is_status };
+        let rejection = RejectedWrite {
+            reason,
+            message: message.to_owned(),
+            count: retries,
+            retry_at_ms,
+            is_status,
+        };
         self.rejections.insert(owner.key.clone(), rejection);
         self.worklist.add(owner.key.clone(), now_ms);
-        self.record_event(owner, "FailedCreate", message.to_owned(), EventType::Warning);
-        self.failures.set_condition(owner, W::NAME, "FailedCreate", message.to_owned());
+        self.record_event(owner, reason, message.to_owned(), EventType::Warning);
+        self.failures.set_condition(owner, W::NAME, reason, message.to_owned());
     }
 
     fn forget_rejection(&mut self, owner: &Record) {

@@ -166,7 +166,7 @@ fn status_of(
             let condition = DesiredCondition {
                 r#type: REPLICA_FAILURE,
                 status: "True",
-                reason: "FailedCreate",
+                reason: rejection.reason,
                 message: &rejection.message,
             };
             conditions::set(

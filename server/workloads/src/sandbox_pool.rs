@@ -181,7 +181,7 @@ fn set_conditions(input: PlanInput<'_>, owned: &[&Arc<Record>], status: &mut San
     conditions::set(&mut status.conditions, ready, generation, input.now_ms);
     match input.rejected {
         Some(rejection) => {
-            let reason = "FailedCreate";
+            let reason = rejection.reason;
             let message = &*rejection.message;
             let condition =
                 DesiredCondition { r#type: REPLICA_FAILURE, status: "True", reason, message };

@@ -358,7 +358,7 @@ fn set_failure_condition(input: PlanInput<'_>, status: &mut StatefulSetStatus) {
     let condition = DesiredCondition {
         r#type: REPLICA_FAILURE,
         status: "True",
-        reason: "FailedCreate",
+        reason: rejection.reason,
         message: &rejection.message,
     };
     conditions::set(&mut status.conditions, condition, status.observed_generation, input.now_ms);

@@ -148,16 +148,11 @@ fn set_replica_failure(input: PlanInput<'_>, sets: &[OwnedSet<'_>], status: &mut
     let set_conditions =
         sets.iter().rev().flat_map(|set| &set.set.status).flat_map(|set| &set.conditions);
     let failure = set_conditions.clone().find(|condition| condition.r#type == REPLICA_FAILURE);
-    let message = failure.map(|failure| &failure.message);
-    let message = message.or(input.rejected.map(|rejection| &rejection.message));
-    match message {
-        Some(message) => {
-            let desired = DesiredCondition {
-                r#type: REPLICA_FAILURE,
-                status: "True",
-                reason: "FailedCreate",
-                message,
-            };
+    let failure = failure.map(|failure| (&*failure.reason, &failure.message));
+    match failure.or(input.rejected.map(|rejection| (rejection.reason, &rejection.message))) {
+        Some((reason, message)) => {
+            let desired =
+                DesiredCondition { r#type: REPLICA_FAILURE, status: "True", reason, message };
             conditions::set(
                 &mut status.conditions,
                 desired,

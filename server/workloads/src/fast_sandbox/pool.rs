@@ -55,7 +55,7 @@ impl Workload for FastPools {
             "readyPods": busy + idle, "idleAgents": idle, "busyAgents": busy,
         });
         let (reason, message) = match input.rejected {
-            Some(rejected) => ("FailedCreate", rejected.message.as_str()),
+            Some(rejected) => (rejected.reason, rejected.message.as_str()),
             None if is_ready => ("Warm", ""),
             None => ("Starting", ""),
         };
