@@ -14,7 +14,7 @@ use crate::{
     bidi_stream::BidiStream,
     error::Detail,
     exec::Position,
-    input::{Input, Sender},
+    input::{Input, InputHistory, Sender},
     servers::Usage,
 };
 
@@ -22,13 +22,14 @@ use crate::{
 pub struct Attached {
     stream: BidiStream<v1::AttachRequest, v1::AttachResponse>,
     pub(crate) position: Position,
+    pub(crate) history: Option<InputHistory>,
 }
 
 impl Attached {
     /// Returns a handle to the program's input.
     #[must_use]
     pub fn input(&self) -> Input {
-        Input(Sender::Attach(self.stream.requests.clone()))
+        Input(Sender::Attach(self.stream.requests.clone(), self.history.clone()))
     }
 
     /// Returns the next message: first the program's description, then its output, and last its
@@ -37,7 +38,10 @@ impl Attached {
         match self.stream.responses.message().await {
             Ok(Some(v1::AttachResponse { body: Some(body), skipped_bytes })) => {
                 match &body {
-                    ResponseBody::Begun(begun) => self.position.offset = begun.offset,
+                    ResponseBody::Begun(begun) => {
+                        self.position.offset = begun.offset;
+                        self.history.iter().for_each(|history| history.begin(begun));
+                    }
                     ResponseBody::Output(data) | ResponseBody::ErrorOutput(data) => {
                         self.position.advance(data, skipped_bytes)
                     }
@@ -75,6 +79,6 @@ impl Client {
         let send =
             |connection, request| async move { PodsClient::new(connection).attach(request).await };
         let stream = self.open_bidi_on(usage, Some(&pod), first, send).await?;
-        Ok(Attached { stream, position: Position::default() })
+        Ok(Attached { stream, position: Position::default(), history: None })
     }
 }

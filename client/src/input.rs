@@ -1,11 +1,16 @@
 //! The input of a process, whether it was reached by exec or by attach.
 
+mod history;
+
 use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,
     v1::{self, attach_request::Body as Attach, exec_request::Body as Exec},
 };
 use bytes::Bytes;
 use tokio::sync::mpsc;
+
+pub use self::history::InputHistory;
+use crate::{Detail, Error};
 
 /// The input of a process. Clones write to the same process.
 #[derive(Clone)]
@@ -14,14 +19,34 @@ pub struct Input(pub(crate) Sender);
 #[derive(Clone)]
 pub(crate) enum Sender {
     Exec(mpsc::Sender<v1::ExecRequest>),
-    Attach(mpsc::Sender<v1::AttachRequest>),
+    Attach(mpsc::Sender<v1::AttachRequest>, Option<InputHistory>),
 }
 
 impl Input {
     /// Writes the bytes, waiting until the process can accept them. Returns false once the
     /// connection has closed.
     pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
-        let mut bytes = bytes.into();
+        let bytes = bytes.into();
+        if let Sender::Attach(_, Some(history)) = &self.0 {
+            history.record(&bytes);
+        }
+        self.send_bytes(bytes).await
+    }
+
+    /// Writes again what the earlier connections of an [`InputHistory`] have lost. Call it after
+    /// [`Process::attach_info`](crate::sandbox::Process::attach_info), and before any other write.
+    ///
+    /// # Errors
+    /// [`Error::Precondition`] if input may be missing that cannot be repeated.
+    pub async fn repeat_lost(&self) -> Result<(), Error> {
+        let Sender::Attach(_, Some(history)) = &self.0 else { return Ok(()) };
+        let problem = "the connection was interrupted, and the program may have missed some input";
+        let lost = history.lost().ok_or_else(|| Error::Precondition(Detail::new(problem)))?;
+        self.send_bytes(lost).await;
+        Ok(())
+    }
+
+    async fn send_bytes(&self, mut bytes: Bytes) -> bool {
         while !bytes.is_empty() {
             let chunk = bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX));
             if !self.send(chunk, Exec::Input, Attach::Input).await {
@@ -65,7 +90,7 @@ impl Input {
     /// Sends a signal to a main process, queued behind earlier input and unacknowledged; prefer
     /// [`Sandbox::signal`](crate::Sandbox::signal). Has no effect on commands.
     pub async fn signal(&self, number: u32) {
-        if let Sender::Attach(sender) = &self.0 {
+        if let Sender::Attach(sender, _) = &self.0 {
             let _ = sender.send(v1::AttachRequest { body: Some(Attach::Signal(number)) }).await;
         }
     }
@@ -75,7 +100,7 @@ impl Input {
             Sender::Exec(sender) => {
                 sender.send(v1::ExecRequest { body: Some(exec(value)) }).await.is_ok()
             }
-            Sender::Attach(sender) => {
+            Sender::Attach(sender, _) => {
                 sender.send(v1::AttachRequest { body: Some(attach(value)) }).await.is_ok()
             }
         }

@@ -69,7 +69,7 @@ pub use self::{
     pipes::{Pipes, Reader, Writer},
     pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,
-    process::{AttachInfo, AttachOptions, Event, ExitStatus, Input, Process},
+    process::{AttachInfo, AttachOptions, Event, ExitStatus, Input, InputHistory, Process},
     queue::QueueLease,
     resize::ResizeOptions,
     snapshots::{ForkOptions, SnapshotOptions},

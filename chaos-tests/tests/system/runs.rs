@@ -238,6 +238,41 @@ async fn exec_accepts_variables_a_directory_and_a_user_that_the_pod_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn piped_input_arrives_once_although_the_server_and_the_agent_are_killed() {
+    let mut cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    // More than all buffers hold, so that some input is in flight at each kill.
+    let lines: Vec<_> = (0..2_000_000).map(|number: u32| number.to_string()).collect();
+    let input = lines.join("\n");
+    let script = "for n in 1 2; do busybox dd bs=1M count=1 iflag=fullblock 2>/dev/null; echo full $n >&2; \
+        until test -e /$n; do sleep 0.05; done; done; cat";
+    let run =
+        bossctl.start(&["run", "-i", "--name", "cat", IMAGE, "sh", "-c", script], Some(&input));
+    for number in 1..=2 {
+        let is_full =
+            async || wait::holds(run.stderr().contains(&format!("full {number}")), run.stderr());
+        cluster.wait("the program stops reading", is_full).await;
+        if number == 1 {
+            cluster.kill_server(1);
+            cluster.start_server(1);
+        } else {
+            cluster.kill_node(0);
+            cluster.start_node(0);
+        }
+        let release = ["exec", "cat", "--", "sh", "-c", &format!("echo > /{number}")];
+        let is_released = async || wait::holds(bossctl.run(&release).await.code == 0, "exec fails");
+        cluster.wait("the program reads again", is_released).await;
+    }
+    let output = run.wait().await;
+    assert!(
+        output.code == 0 && output.stdout == input,
+        "{} {}",
+        output.stdout.len(),
+        output.stderr
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_terminal_is_detached_and_reattached_even_after_an_agent_restart() {
     let mut cluster = cluster().await;
     let mut terminal =

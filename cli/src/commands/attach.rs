@@ -5,7 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 
 use boss_client::{
     Sandbox,
-    sandbox::{AttachOptions, Error, Event, ExitStatus, Input, Process},
+    sandbox::{AttachOptions, Error, Event, ExitStatus, Input, InputHistory, Process},
 };
 use bossctl_args::{self as args, DetachKeys, OnDisconnect};
 use bossctl_runtime::{Exit, Failure, NOT_RUN, Session, target, terminal};
@@ -56,6 +56,7 @@ struct AttachState {
     keyboard: Option<Keyboard>,
     /// The number of output bytes received so far.
     offset: Option<u64>,
+    history: InputHistory,
     recipient: watch::Sender<Option<Recipient>>,
 }
 
@@ -111,7 +112,13 @@ impl Attachment {
     /// Attaches until the process exits or the user detaches.
     pub(super) async fn run(&self, signals: &mut Signals) -> Result<Outcome, Failure> {
         let recipient = signals.recipient();
-        let mut state = AttachState { program: None, keyboard: None, offset: None, recipient };
+        let mut state = AttachState {
+            program: None,
+            keyboard: None,
+            offset: None,
+            history: InputHistory::default(),
+            recipient,
+        };
         // It is not yet known whether the process has a terminal.
         state.recipient.send_replace(self.recipient(self.stdin && keyboard::is_terminal(), None));
         let outcome = tokio::select! {
@@ -181,8 +188,9 @@ impl Attachment {
 
     /// Streams the session over one connection.
     async fn stream_once(&self, state: &mut AttachState) -> Result<Outcome, Error> {
-        let AttachState { program, keyboard, offset: received, recipient } = state;
-        let program = program.insert(self.sandbox.attach(self.options(*received)).await?);
+        let AttachState { program, keyboard, offset: received, history, recipient } = state;
+        let program = program
+            .insert(self.sandbox.attach_with_history(self.options(*received), history).await?);
         let Some(info) = program.attach_info().await? else {
             return print_output(program, received).await;
         };
@@ -205,9 +213,14 @@ impl Attachment {
         });
         let input = program.input();
         recipient.send_replace(self.recipient(raw, Some(input.clone())));
+        let forward_input = async {
+            input.repeat_lost().await?;
+            keyboard.forward(input).await;
+            Ok(Outcome::Detached)
+        };
         tokio::select! {
             status = print_output(program, received) => status,
-            () = keyboard.forward(input) => Ok(Outcome::Detached),
+            outcome = forward_input => outcome,
         }
     }
 }

@@ -36,7 +36,10 @@ pub(super) trait InputSink {
 
 impl InputSink for Input {
     async fn send_input(&self, bytes: Bytes) {
-        self.write(bytes).await;
+        // Further input is kept for the next connection.
+        if !self.write(bytes).await {
+            std::future::pending().await
+        }
     }
 
     async fn send_eof(&self) {

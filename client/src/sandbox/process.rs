@@ -4,7 +4,7 @@ use boss_proto::v1::{self, attach_response::Body as Attach, exec_response::Body 
 use bytes::Bytes;
 
 use super::{Error, Sandbox};
-pub use crate::input::Input;
+pub use crate::input::{Input, InputHistory};
 use crate::{Attached, exec::Position};
 
 /// The offset that shells add to a signal number to form an exit code.
@@ -109,9 +109,35 @@ impl ExitStatus {
 impl Sandbox {
     /// Connects to the container's main process.
     pub async fn attach(&self, options: AttachOptions) -> Result<Process, Error> {
-        let AttachOptions { size, after, screen, end_when_lost } = options;
-        let start = v1::AttachStart { size, after, screen, end_when_lost, ..self.attach_start() };
-        let attached = self.client.attach_on(self.process_usage, start).await?;
+        self.open_attach(options, None).await
+    }
+
+    /// Like [`Sandbox::attach`], for a caller that attaches again after a lost connection, with the
+    /// same `history`. [`Input::repeat_lost`] then completes the process's input.
+    pub async fn attach_with_history(
+        &self,
+        options: AttachOptions,
+        history: &InputHistory,
+    ) -> Result<Process, Error> {
+        self.open_attach(options, Some(history.clone())).await
+    }
+
+    async fn open_attach(
+        &self,
+        AttachOptions { size, after, screen, end_when_lost }: AttachOptions,
+        history: Option<InputHistory>,
+    ) -> Result<Process, Error> {
+        let continues_input = history.as_ref().is_some_and(|history| !history.is_empty());
+        let start = v1::AttachStart {
+            size,
+            after,
+            screen,
+            end_when_lost,
+            continues_input,
+            ..self.attach_start()
+        };
+        let mut attached = self.client.attach_on(self.process_usage, start).await?;
+        attached.history = history;
         Ok(Process::new(self, Stream::Attach(attached), true))
     }
 

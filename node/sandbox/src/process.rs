@@ -35,6 +35,8 @@ pub struct Open {
     /// The ID of an exec whose caller may return after a hibernation. Without `start`, this request
     /// is that return. Earlier monitors ignore it, and choose the ID themselves.
     pub resume_id: String,
+    /// Whether to discard further input of the clients that have sent some.
+    pub continues_input: bool,
 }
 
 /// A process to start.

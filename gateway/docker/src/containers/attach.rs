@@ -108,20 +108,22 @@ impl Client {
     ) -> Result<(), sandbox::Error> {
         let mut options = await_run(sandbox, container).await?;
         self.offset = options.after;
-        let mut failures = 0;
+        let (mut failures, history) = (0, sandbox::InputHistory::default());
         loop {
             let mut is_detached = false;
             let connection = async {
-                let process = sandbox.attach(options.clone()).await?;
+                let mut process = sandbox.attach_with_history(options.clone(), &history).await?;
+                let info = process.attach_info().await?;
                 let stdin = process.input();
                 let input = async {
+                    stdin.repeat_lost().await?;
                     is_detached = copy_input(self.input.as_mut(), &mut self.keys, &stdin).await;
                     // After a detach, the node ends the output once it has all earlier input.
                     pending().await
                 };
                 tokio::select! {
-                    result = Box::pin(copy_output(process, &mut self.offset, output)) => result,
-                    () = input => Ok(()),
+                    result = Box::pin(copy_output(process, info, &mut self.offset, output)) => result,
+                    result = input => result,
                     () = copy_sizes(&mut self.sizes, &stdin) => Ok(()),
                 }
             };
@@ -162,10 +164,11 @@ async fn await_run(
 
 async fn copy_output(
     mut process: Process,
+    info: Option<sandbox::AttachInfo>,
     offset: &mut Option<u64>,
     output: &Output,
 ) -> Result<(), sandbox::Error> {
-    if let Some(info) = process.attach_info().await? {
+    if let Some(info) = info {
         let missed = offset.map_or(0, |expected| info.offset.saturating_sub(expected));
         if missed > 0 {
             output.send(Channel::Stderr, skipped_notice(missed).into()).await;
@@ -191,7 +194,10 @@ async fn copy_input(
     let Some(input) = input else { return false };
     while let Some(chunk) = input.recv().await {
         let (bytes, is_detached) = keys.scan(chunk);
-        stdin.write(bytes).await;
+        // Further input is kept for the next connection.
+        if !stdin.write(bytes).await && !is_detached {
+            return false;
+        }
         if is_detached {
             stdin.detach().await;
             return true;

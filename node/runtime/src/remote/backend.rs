@@ -196,9 +196,17 @@ pub(super) async fn exchange(
 ) -> Result<ExitStatus, Error> {
     let remote = process.input();
     let forward_input = async {
+        if let Err(error) = remote.repeat_lost().await {
+            let _ = output.send(Output::Stderr(format!("{error}\n").into())).await;
+        }
         while let Some(next) = input.recv().await {
             match next {
-                Input::Data(bytes) => _ = remote.write(bytes).await,
+                // Further input is kept for the next connection.
+                Input::Data(bytes) => {
+                    if !remote.write(bytes).await {
+                        break;
+                    }
+                }
                 Input::End => remote.close().await,
             }
         }

@@ -14,7 +14,7 @@ use std::{
 
 use boss_client::{
     Client, Error as ApiError, Sandbox,
-    sandbox::{AttachOptions, Error, LogOptions, StartOptions},
+    sandbox::{AttachOptions, Error, InputHistory, LogOptions, StartOptions},
 };
 use boss_guest::{
     process::{Control, Input, Io, Output},
@@ -371,7 +371,7 @@ async fn copy_attached(
     output: &mpsc::Sender<Output>,
     terminal: &Terminal,
 ) {
-    let mut after_offset = None;
+    let (mut after_offset, history) = (None, InputHistory::default());
     loop {
         let copied = async {
             let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
@@ -380,7 +380,10 @@ async fn copy_attached(
                 columns: size.ws_col.into(),
             });
             let mut process = sandbox
-                .attach(AttachOptions { size, after: after_offset, ..Default::default() })
+                .attach_with_history(
+                    AttachOptions { size, after: after_offset, ..Default::default() },
+                    &history,
+                )
                 .await?;
             let offset =
                 after_offset.insert(process.attach_info().await?.map_or(0, |info| info.offset));

@@ -35,8 +35,8 @@ pub struct Record {
     /// The size of the input that the caller of an exec has sent so far.
     #[serde(default)]
     pub input_bytes: u64,
-    /// Whether `input_bytes` instead counts the input of all clients, as for the main process of a
-    /// sandbox without a shim.
+    /// Whether `input_bytes` instead counts the input of all clients, as for the main process. It
+    /// then starts at a random value, so that no client takes a new count for the one that it knows.
     #[serde(default)]
     pub counts_all_input: bool,
     /// The outcome, or `None` while the command runs.

@@ -12,6 +12,7 @@ mod stdio;
 use std::{
     collections::VecDeque,
     fs::{self, File},
+    hash::{BuildHasher, RandomState},
     io::{self, Write},
     os::fd::OwnedFd,
     path::{Path, PathBuf},
@@ -94,7 +95,8 @@ impl Processes {
         main.record.id = MAIN_PROCESS_ID.to_owned();
         main.record.started_at_us = running.started_at_us;
         main.record.pid = if plan.shim.is_some() { 0 } else { sandbox_pid };
-        main.record.counts_all_input = plan.shim.is_none();
+        main.record.counts_all_input = true;
+        main.record.input_bytes = RandomState::new().hash_one(sandbox_pid) / 2;
         main.record.spec = Spec {
             args: program.into_iter().chain(&plan.spec.args).cloned().collect(),
             stdin: attachment.input,

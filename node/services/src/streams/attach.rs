@@ -58,6 +58,7 @@ impl AttachStream {
         });
         let request = Open {
             is_starter: true,
+            continues_input: self.start.continues_input,
             screen: self.start.screen,
             size: self.start.size.map(Into::into),
             linger: self.start.end_when_lost.then_some(Duration::ZERO),

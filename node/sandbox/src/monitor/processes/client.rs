@@ -28,6 +28,10 @@ pub(in crate::monitor) struct Client {
     stall: Option<(u64, Duration)>,
     /// Whether the process ends some time after the last such client has disconnected.
     pub(super) is_owner: bool,
+    /// Whether it has sent input.
+    pub(super) has_written: bool,
+    /// Whether its caller has reconnected, and sends the rest of the input again.
+    pub(super) is_replaced: bool,
     /// The offset of the next output to send.
     pub(super) offset: u64,
     /// The frame that precedes the output, until it has been queued.
@@ -48,6 +52,8 @@ impl Client {
             peer_id,
             is_starter: false,
             is_late: false,
+            has_written: false,
+            is_replaced: false,
             stall: None,
             is_owner: false,
             offset: 0,

@@ -49,6 +49,11 @@ impl Clients {
         self.expires_at.is_some()
     }
 
+    /// Ignores what is still on its way from the earlier connections of a client that repeats it.
+    pub(super) fn discard_further_input(&mut self) {
+        self.attached.iter_mut().for_each(|client| client.is_replaced |= client.has_written);
+    }
+
     pub(super) fn has_starter(&self) -> bool {
         self.attached.iter().any(|client| client.is_starter)
     }
@@ -84,13 +89,19 @@ impl Clients {
             let unread_max = if is_connected { 0 } else { COMMAND_UNREAD_INPUT_BYTES_MAX };
             if stdio.unread_input_bytes() <= unread_max {
                 let is_counted = client.is_owner || record.counts_all_input;
+                let (is_replaced, mut has_written) = (client.is_replaced, client.has_written);
                 let mut apply = |frame: AttachFrame| {
+                    if is_replaced {
+                        return;
+                    }
                     if is_counted && let AttachFrame::Input(bytes) = &frame {
                         record.input_bytes += bytes.len() as u64;
+                        has_written = true;
                     }
                     stdio.apply(frame);
                 };
                 while client.receive(buffer, &mut apply) && !is_connected {}
+                client.has_written = has_written;
             }
             if !is_connected && client.is_starter && self.linger != Some(Duration::ZERO) {
                 let timeout = self.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);

@@ -227,5 +227,8 @@ fn attach(process: &mut Process, request: &Open, mut client: Client) {
         input: process.stdio.is_input_open(),
         screen: screen.unwrap_or_default(),
     });
+    if request.continues_input {
+        process.clients.discard_further_input();
+    }
     process.clients.add(client);
 }
