@@ -3,9 +3,12 @@
 
 use std::sync::Arc;
 
-use boss_proto::v1::{
-    FileEvent, FileRequest, FileResponse, FileStart, file_event::Type, file_response::Body,
-    file_start::Operation,
+use boss_proto::{
+    commands::{NOT_RUNNING, SANDBOX_ERROR},
+    v1::{
+        FileEvent, FileRequest, FileResponse, FileStart, file_event::Type, file_response::Body,
+        file_start::Operation,
+    },
 };
 use boss_server_access::error::Error;
 use futures_util::{
@@ -71,9 +74,7 @@ impl Relay {
     async fn next(&mut self) -> Result<Option<FileResponse>, Status> {
         loop {
             match self.output.try_next().await {
-                Ok(Some(FileResponse { body: Some(body) }))
-                    if !matches!(body, Body::Failure(_)) =>
-                {
+                Ok(Some(FileResponse { body: Some(body) })) if !may_be_pause(&body) => {
                     if let Some(body) = self.new_part(body)? {
                         return Ok(Some(FileResponse { body: Some(body) }));
                     }
@@ -87,7 +88,8 @@ impl Relay {
 
     /// Returns what the caller lacks of a response.
     fn new_part(&mut self, mut body: Body) -> Result<Option<Body>, Error> {
-        if let Some(repeated) = self.repeated.as_mut().filter(|_| self.relayed.bytes > 0) {
+        let is_skipped = self.relayed.bytes > 0 && !matches!(body, Body::Failure(_));
+        if let Some(repeated) = self.repeated.as_mut().filter(|_| is_skipped) {
             if self.start.operation() == Operation::Watch {
                 // The first response confirms the watch.
                 self.repeated = None;
@@ -134,6 +136,11 @@ impl Relay {
             return Some(());
         }
     }
+}
+
+/// Whether the response is a failure that a pause can cause. A missing file, for one, is final.
+fn may_be_pause(body: &Body) -> bool {
+    matches!(body, Body::Failure(failure) if [NOT_RUNNING, SANDBOX_ERROR].contains(&&*failure.reason))
 }
 
 fn content_of(body: &Body) -> &[u8] {
