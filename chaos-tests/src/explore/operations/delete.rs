@@ -61,9 +61,13 @@ async fn delete_protected(world: &mut World, step: Step) -> Done {
     let validations = json!([{ "expression": format!("oldObject.metadata.name != '{name}'") }]);
     let spec = json!({ "spec": { "match": criteria, "validations": validations } });
     world.apply("", object("AdmissionPolicy", "protect", spec)).await?;
-    let owner = json!({ "kind": "ConfigMap", "name": "gone", "uid": boss_proto::ids::Uid::random().as_str() });
+    world.must("", &format!("-n {namespace} create configmap owner")).await?;
+    let owner = world.get::<v1::ConfigMap>(namespace, "owner").await.and_then(|map| map.metadata);
+    let owner =
+        json!({ "kind": "ConfigMap", "name": "owner", "uid": owner.unwrap_or_default().uid });
     let patch = json!({ "metadata": { "ownerReferences": [owner] } });
     world.must("", &format!("-n {namespace} patch pod/{name} -p {patch}")).await?;
+    world.must("", &format!("-n {namespace} delete configmap owner")).await?;
     checks::eventually(async || {
         let pod = world.pod(step.slot).await.filter(|pod| meta(pod).deletion_timestamp.is_none());
         let mut conditions = pod.iter().flat_map(|pod| &pod.status).flat_map(|it| &it.conditions);
