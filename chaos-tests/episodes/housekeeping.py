@@ -62,7 +62,15 @@ def replace(cluster: Cluster, node: str, image: Path) -> None:
     """Replaces a drained node by one with an empty disk."""
     cluster.stop(node, signal.SIGTERM)
     cluster.bossctl("delete", "node", node)
-    shutil.rmtree(cluster.directory / "nodes" / node / "state")
+    state = cluster.directory / "nodes" / node / "state"
+
+    def is_removed() -> bool:
+        shutil.rmtree(state, ignore_errors=True)
+        return not state.exists()
+
+    # The sandbox of a self-test outlives an agent that has just started, and then records its exit.
+    if not wait_until(is_removed, 60, interval=0.5):
+        raise RuntimeError(f"cannot remove {state}")
     cluster.up()
     cluster.bossctl("image", "import", image, "--name", "localhost/task", "--node", node)
 
