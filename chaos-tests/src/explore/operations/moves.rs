@@ -37,7 +37,7 @@ async fn move_sandbox(world: &mut World, step: Step) -> Done {
     Ok(())
 }
 
-/// A running exec and a download that nobody reads meanwhile see only a delay.
+/// Moves the sandbox during an exec and a stalled download, and checks that both complete.
 async fn move_with_calls(world: &mut World, step: Step) -> Done {
     const FILE: &str = "/usr/bin/python3";
     let failed = |detail: String| Guarantee::DoesWhatItSays.violated("a move fails a call", detail);
