@@ -23,9 +23,14 @@ use crate::{
 
 /// The number of runs of each single-sandbox operation.
 const RUNS: usize = 20;
+/// The same for the shortest operations, of which 20 runs take too few clock ticks to be compared.
+const SHORT_RUNS: usize = 100;
 const POOL_SIZE: u32 = 2;
 /// The unit of `/proc/stat`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
+/// The machine is idle if it uses at most a tenth of one core in this time.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -110,21 +115,22 @@ async fn measure_running_sandbox(cluster: &Cluster) -> Result<Sample, BoxError> 
         bossctl(&["run", "--detach", "--pool", "warm"]).await
     };
     let costs = [
-        ("`bossctl exec POD true`", measure_repeatedly(&exec).await?),
-        ("`bossctl resume`, then `exec`", measure_repeatedly(wake).await?),
-        ("`bossctl fork`", measure_repeatedly(fork).await?),
-        ("`bossctl run --detach --pool`", measure_repeatedly(claim).await?),
+        ("`bossctl exec POD true`", measure_repeatedly(SHORT_RUNS, &exec).await?),
+        ("`bossctl resume`, then `exec`", measure_repeatedly(SHORT_RUNS, wake).await?),
+        ("`bossctl fork`", measure_repeatedly(RUNS, fork).await?),
+        ("`bossctl run --detach --pool`", measure_repeatedly(RUNS, claim).await?),
     ];
     Ok(costs.map(|(name, cost)| (name.to_owned(), cost)).into())
 }
 
-/// Measures [`RUNS`] runs of an operation, which gets the number of the run.
+/// Measures several runs of an operation, which gets the number of the run.
 async fn measure_repeatedly(
+    runs: usize,
     operation: impl AsyncFn(u32) -> Result<Duration, BoxError>,
 ) -> Result<Cost, BoxError> {
     measure_cost(async {
         let mut times = Vec::new();
-        for run in (0..).take(RUNS) {
+        for run in (0..).take(runs) {
             times.push(operation(run).await?);
         }
         Ok(times)
@@ -176,10 +182,24 @@ async fn measure_run(cluster: &Cluster) -> Result<Vec<Duration>, BoxError> {
 async fn measure_cost(
     series: impl Future<Output = Result<Vec<Duration>, BoxError>>,
 ) -> Result<Cost, BoxError> {
+    wait_until_idle().await?;
     let before = machine_cpu()?;
     let times = Latencies::new(series.await?);
     let cpu = machine_cpu()?.saturating_sub(before) / u32::try_from(times.count())?;
     Ok(Cost { time: times.percentile(50), cpu })
+}
+
+/// Waits for the self-tests of providers and for the teardown of earlier sandboxes, whose CPU time
+/// would be charged to the next operation.
+async fn wait_until_idle() -> Result<(), BoxError> {
+    let deadline = Instant::now() + IDLE_TIMEOUT;
+    loop {
+        let before = machine_cpu()?;
+        tokio::time::sleep(IDLE_PERIOD).await;
+        if machine_cpu()?.saturating_sub(before) <= IDLE_PERIOD / 10 || Instant::now() >= deadline {
+            return Ok(());
+        }
+    }
 }
 
 /// The CPU time of the whole machine since boot. Measuring only the servers and the agent would
