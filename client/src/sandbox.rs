@@ -38,6 +38,7 @@ mod process;
 mod queue;
 mod resize;
 mod snapshots;
+mod spool;
 mod stage;
 mod top;
 mod wait;
@@ -73,6 +74,7 @@ pub use self::{
     queue::QueueLease,
     resize::ResizeOptions,
     snapshots::{ForkOptions, SnapshotOptions},
+    spool::Spool,
     top::ProcessInfo,
 };
 use crate::{Client, WriteOptions, client::malformed_response, servers::Usage};

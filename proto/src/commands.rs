@@ -35,6 +35,10 @@ pub fn skipped_notice(bytes: u64) -> String {
     format!("\n[boss: {bytes} bytes of output were skipped]\n")
 }
 
+/// The message for an upload that must be sent again, after a pause that has ended. It has no reason
+/// of its own, because released clients retry only on `UNAVAILABLE`.
+pub const UPLOAD_INTERRUPTED: &str = "the pod was paused during the upload; send it again";
+
 /// The container has no record of the command.
 pub const COMMAND_NOT_FOUND: &str = "COMMAND_NOT_FOUND";
 /// The ID was already used, either with another spec or by a command whose record was removed.

@@ -167,8 +167,13 @@ fn extract(
         let source = entry.link_name().map_err(Error::Archive)?.filter(|path| path.is_relative());
         let source = source.map(|source| destination.locate(&source)).transpose()?.flatten();
         replace::with_link(&source.ok_or(Error::Outside(name))?, &path).map_err(error_at(&path))
-    })?;
-    Ok(Extracted { totals, names, directories })
+    });
+    if totals.is_err() {
+        // The next attempt leaves them unchanged, and must be able to fill them.
+        let writable = |new: NewDirectory| NewDirectory { mode: new.mode | 0o700, ..new };
+        let _ = set_directory_metadata(directories.drain(..).map(writable));
+    }
+    Ok(Extracted { totals: totals?, names, directories })
 }
 
 fn create_directory(entry: &Entry<'_, impl Read>, path: PathBuf) -> Result<NewDirectory, Error> {

@@ -82,7 +82,11 @@ const DESCRIBE: &str = "busybox grep -E '^(Uid|CapBnd|Seccomp|NoNewPrivs):' /pro
     busybox wget -qO- http://$(hostname -i):8080/page";
 
 /// Runs `test` on a cluster with CRIU, in its own network namespace.
-fn on_cluster(nodes: usize, prepare: fn(&mut Cluster), test: impl AsyncFnOnce(Cluster) + Send) {
+pub(crate) fn on_cluster(
+    nodes: usize,
+    prepare: fn(&mut Cluster),
+    test: impl AsyncFnOnce(Cluster) + Send,
+) {
     if !requirements::are_met(&[]) {
         return;
     }

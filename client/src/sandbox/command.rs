@@ -96,6 +96,7 @@ impl Command {
             keep_seconds: u32::try_from(session.keep.as_secs()).unwrap_or(u32::MAX),
             after: session.after,
             resume_id: String::new(),
+            resume_offsets: None,
             // Omit default options, so that older servers and nodes can run the command.
             options: Some(options).filter(|options| *options != v1::ExecOptions::default()),
         })

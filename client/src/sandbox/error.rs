@@ -200,6 +200,11 @@ impl Error {
         Self::Api(ApiError::Invalid { detail: Detail::new(message), field: String::new() })
     }
 
+    /// Whether a pause that Boss has chosen has interrupted an upload, and has ended.
+    pub(super) fn is_interrupted_upload(&self) -> bool {
+        matches!(self, Self::ConnectionLost(error) if error.detail().message.contains(commands::UPLOAD_INTERRUPTED))
+    }
+
     /// Converts the error of a copy. `ENOENT` becomes `FileNotFound`, because in a copy it refers
     /// to the path that the caller requested.
     pub(super) fn from_copy(error: ApiError) -> Self {

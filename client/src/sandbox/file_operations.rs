@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use boss_base::archive;
 use boss_proto::{
     commands::NOT_RUNNING,
     limits::EXEC_MESSAGE_BYTES_MAX,
@@ -14,7 +15,7 @@ use boss_proto::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
-use super::{Error, Sandbox};
+use super::{Error, Sandbox, Spool};
 use crate::{
     Detail, Error as ApiError, bidi_stream::BidiStream, client::malformed_response, servers::Usage,
 };
@@ -224,19 +225,29 @@ impl Files {
         Ok(FileReader { call, info: v1::FileInfo::default() })
     }
 
-    /// Extracts a tar archive into a directory, which is created if needed.
+    /// Extracts a tar archive into a directory, which is created if needed. A [`Spool`] keeps the
+    /// archive meanwhile, to send it again after a pause.
     pub async fn write_archive(
         &self,
         path: &str,
-        mut archive: impl Stream<Item = Bytes> + Unpin,
+        archive: impl Stream<Item = Bytes> + Unpin,
     ) -> Result<(), Error> {
         let start = FileStart { into_directory: true, ..self.start(Operation::Unpack, path) };
-        let mut writer = FileWriter(self.call(start).await?);
-        while let Some(bytes) = archive.next().await {
-            writer.write(bytes).await?;
+        let mut archive = Spool::new(archive.map(Ok), true);
+        loop {
+            let attempt = async {
+                let mut writer = FileWriter(self.call(start.clone()).await?);
+                while let Some(bytes) = archive.next().await.map_err(archive::Error::Archive)? {
+                    writer.write(bytes).await?;
+                }
+                writer.0.send(RequestBody::End(v1::CallEnd {})).await?;
+                writer.0.next().await.map(drop)
+            };
+            match attempt.await {
+                Err(error) if error.is_interrupted_upload() && archive.rewind() => {}
+                result => return result,
+            }
         }
-        writer.0.send(RequestBody::End(v1::CallEnd {})).await?;
-        writer.0.next().await.map(drop)
     }
 
     /// Watches a directory of a running container. Every change after this has returned is reported.

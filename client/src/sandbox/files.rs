@@ -22,7 +22,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Error, Sandbox};
+use super::{Error, Sandbox, Spool};
 use crate::{Copy, CopyInput, client::malformed_response};
 
 /// The capacity of the channel between the blocking thread and the RPC.
@@ -35,7 +35,11 @@ pub struct Download {
 }
 
 /// A tar archive that is being written to a sandbox. Dropping it halfway discards the new files.
-pub struct Upload(Box<Copy>);
+pub struct Upload {
+    copy: Box<Copy>,
+    /// Where to send the archive again after a pause.
+    target: Box<(Sandbox, String, Place)>,
+}
 
 impl Sandbox {
     /// Copies a local file or tree into `path` if that is a directory, and otherwise to `path`
@@ -65,7 +69,8 @@ impl Sandbox {
 
     /// Starts unpacking an archive at `path`.
     pub async fn write_archive(&self, path: &str, place: Place) -> Result<Upload, Error> {
-        Ok(Upload(self.copy(path, Some(place)).await?))
+        let target = Box::new((self.clone(), path.to_owned(), place));
+        Ok(Upload { copy: self.copy(path, Some(place)).await?, target })
     }
 
     async fn copy(&self, path: &str, place: Option<Place>) -> Result<Box<Copy>, Error> {
@@ -136,27 +141,53 @@ impl Download {
 }
 
 impl Upload {
-    /// Sends an archive, and returns when it is unpacked.
-    pub async fn send(self, archive: impl Stream<Item = Bytes>) -> Result<Totals, Error> {
-        let input = self.0.input();
-        let sending = async {
-            send_archive(archive, &input).await;
-            Ok(0)
-        };
-        self.finish_after(sending).await
+    /// Sends an archive, and returns when it is unpacked. A [`Spool`] keeps the archive meanwhile.
+    pub async fn send(mut self, archive: impl Stream<Item = Bytes>) -> Result<Totals, Error> {
+        let mut archive = Spool::new(Box::pin(archive).map(Ok), true);
+        loop {
+            let input = self.copy.input();
+            let sending = async {
+                while let Some(bytes) = archive.next().await.map_err(archive::Error::Archive)?
+                    && send_chunk(bytes, &input).await
+                {}
+                Ok(0)
+            };
+            match self.finish_after(sending).await {
+                Err(error) if error.is_interrupted_upload() && archive.rewind() => {
+                    self.reopen().await?
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Sends a local file or tree, and returns when it is unpacked.
-    pub async fn pack(self, source: PathBuf) -> Result<Totals, Error> {
+    pub async fn pack(mut self, source: PathBuf) -> Result<Totals, Error> {
+        loop {
+            match self.pack_once(source.clone()).await {
+                Err(error) if error.is_interrupted_upload() => self.reopen().await?,
+                result => return result,
+            }
+        }
+    }
+
+    async fn reopen(&mut self) -> Result<(), Error> {
+        let (sandbox, path, place) = &*self.target;
+        self.copy = sandbox.copy(path, Some(*place)).await?;
+        Ok(())
+    }
+
+    async fn pack_once(&mut self, source: PathBuf) -> Result<Totals, Error> {
         let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         let send = move |message: Vec<u8>| {
             sender.blocking_send(message.into()).map_err(|_| io::ErrorKind::BrokenPipe.into())
         };
-        let input = self.0.input();
+        let input = self.copy.input();
         let sending = async {
             let packing =
                 run_blocking("pack", move || archive::pack(&source, MessageWriter::new(send)));
-            match tokio::join!(packing, send_archive(ReceiverStream::new(messages), &input)) {
+            let sent = ReceiverStream::new(messages).all(|bytes| send_chunk(bytes, &input));
+            match tokio::join!(packing, sent) {
                 (packed, true) => Ok(packed?.skipped),
                 // The sandbox stopped accepting data, and its response has the reason.
                 (_, false) => pending().await,
@@ -168,10 +199,10 @@ impl Upload {
     /// Runs `sending`, which returns the number of entries skipped locally, and waits for the
     /// sandbox's result.
     async fn finish_after(
-        mut self,
+        &mut self,
         sending: impl Future<Output = Result<u64, Error>>,
     ) -> Result<Totals, Error> {
-        let input = self.0.input();
+        let input = self.copy.input();
         let sent = async {
             let skipped = sending.await?;
             input.finish().await;
@@ -188,7 +219,7 @@ impl Upload {
     }
 
     async fn wait_for_result(&mut self) -> Result<Totals, Error> {
-        match self.0.next().await.map_err(Error::from_copy)? {
+        match self.copy.next().await.map_err(Error::from_copy)? {
             ResponseBody::End(end) => Ok(totals(&end)),
             ResponseBody::Archive(_) => {
                 Err(malformed_response("an archive in response to an upload").into())
@@ -197,14 +228,11 @@ impl Upload {
     }
 }
 
-/// Sends the archive, and returns whether all of it was accepted.
-async fn send_archive(archive: impl Stream<Item = Bytes>, input: &CopyInput) -> bool {
-    let mut archive = pin!(archive);
-    while let Some(mut bytes) = archive.next().await {
-        while !bytes.is_empty() {
-            if !input.write(bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX))).await {
-                return false;
-            }
+/// Sends a part of an archive, and returns whether all of it was accepted.
+async fn send_chunk(mut bytes: Bytes, input: &CopyInput) -> bool {
+    while !bytes.is_empty() {
+        if !input.write(bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX))).await {
+            return false;
         }
     }
     true

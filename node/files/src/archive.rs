@@ -29,7 +29,7 @@ pub(crate) fn unpack(
         match Request::decode(&*read_frame(&mut input)?)?.body {
             Some(RequestBody::Data(data)) => Ok(Some(data)),
             Some(RequestBody::End(_)) => Ok(None),
-            Some(RequestBody::Start(_)) | None => Err(io::ErrorKind::InvalidData.into()),
+            _ => Err(io::ErrorKind::InvalidData.into()),
         }
     };
     let place = if start.into_directory { Place::Inside } else { Place::Named };

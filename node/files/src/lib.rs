@@ -63,7 +63,10 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
         Operation::Sftp => return sftp::serve(&path, &users, input, out),
         Operation::Listen => return listen::serve(&path, &users, input, out),
         Operation::Stat => path,
-        Operation::Write => write::file(&path, start, owner, input).map(|()| path)?,
+        Operation::Write => match write::file(&path, start, owner, input)? {
+            Some(length) => return out.send(Body::Suspended(length)),
+            None => path,
+        },
         Operation::MakeDirectory => write::directory(&path, start, owner).map(|()| path)?,
         Operation::Move => {
             let destination = std::path::absolute(&start.destination)?;

@@ -81,7 +81,7 @@ impl<R: Read> Read for DataReader<R> {
             match Request::decode(&*read_frame(&mut self.input)?)?.body {
                 Some(RequestBody::Data(data)) => self.data = Cursor::new(data),
                 Some(RequestBody::End(_)) => self.has_ended = true,
-                Some(RequestBody::Start(_)) | None => {}
+                Some(RequestBody::Start(_) | RequestBody::Suspend(_)) | None => {}
             }
         }
         self.data.read(buffer)

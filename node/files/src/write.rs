@@ -5,7 +5,7 @@ use std::{
     ffi::OsStr,
     fs::{self, File, Permissions},
     hash::{BuildHasher, RandomState},
-    io::{self, ErrorKind, Read, Seek, Write},
+    io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown},
     path::{Path, PathBuf},
 };
@@ -35,8 +35,11 @@ pub(crate) struct Temporary(pub(crate) PathBuf);
 
 impl Temporary {
     pub(crate) fn next_to(path: &Path) -> Self {
-        let random = RandomState::new().hash_one(std::process::id());
-        Self(path.with_file_name(format!("{TEMPORARY_PREFIX}{random:016x}")))
+        Self::with_id(path, RandomState::new().hash_one(std::process::id()))
+    }
+
+    fn with_id(path: &Path, id: u64) -> Self {
+        Self(path.with_file_name(format!("{TEMPORARY_PREFIX}{id:016x}")))
     }
 
     pub(crate) fn is_name(name: &OsStr) -> bool {
@@ -50,12 +53,13 @@ impl Drop for Temporary {
     }
 }
 
+/// Writes a file. If the write is suspended, returns the length of the contents that it has kept.
 pub(crate) fn file(
     path: &Path,
     start: &Start,
     owner: Option<Owner>,
     mut input: impl Read,
-) -> io::Result<()> {
+) -> io::Result<Option<u64>> {
     let path = follow_links(path)?;
     if path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
         return Err(Errno::ISDIR.into());
@@ -69,19 +73,51 @@ pub(crate) fn file(
         Some(old) => check_regular(old).and_then(|()| open_existing(&path).map(drop))?,
         None => create_parents(&path, owner)?,
     }
-    let temporary = Temporary::next_to(&path);
-    let mut options = File::options();
-    let mut new = options.read(true).write(true).create_new(true).mode(0o600).open(&temporary.0)?;
+    let (temporary, mut new) = open_temporary(&path, start)?;
     loop {
         match Request::decode(&*read_frame(&mut input)?)?.body {
             Some(RequestBody::Data(data)) => new.write_all(&data)?,
             Some(RequestBody::End(_)) => break,
-            Some(RequestBody::Start(_)) | None => {}
+            Some(RequestBody::Suspend(_)) if start.resume_id.is_some() => {
+                let length = new.stream_position()?;
+                if length > 0 {
+                    std::mem::forget(temporary);
+                }
+                return Ok(Some(length));
+            }
+            Some(RequestBody::Start(_) | RequestBody::Suspend(_)) | None => {}
         }
     }
+    install(&temporary, new, &path, old, start, owner).map(|()| None)
+}
+
+/// Creates the file that receives the contents, or opens the one that a suspended write has kept.
+fn open_temporary(path: &Path, start: &Start) -> io::Result<(Temporary, File)> {
+    let temporary =
+        start.resume_id.map_or_else(|| Temporary::next_to(path), |id| Temporary::with_id(path, id));
+    let length = start.resume_id.map_or(0, |_| start.offset);
+    let mut options = File::options();
+    options.read(true).write(true).create_new(length == 0).mode(0o600);
+    let mut file =
+        options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(&temporary.0)?;
+    if length > 0 && file.seek(SeekFrom::End(0))? != length {
+        return Err(io::Error::other("its temporary file has changed while the pod was paused"));
+    }
+    Ok((temporary, file))
+}
+
+/// Gives the complete contents their metadata and their path.
+fn install(
+    temporary: &Temporary,
+    mut new: File,
+    path: &Path,
+    old: Option<fs::Metadata>,
+    start: &Start,
+    owner: Option<Owner>,
+) -> io::Result<()> {
     attributes::replace(&new, &start.attribute_prefix, &start.attributes)?;
     if let Some(old) = old.as_ref().filter(|_| start.in_place) {
-        let file = overwrite(&path, &mut new)?;
+        let file = overwrite(path, &mut new)?;
         // A change of owner that changes nothing would still be reported to watchers.
         if let Some(Owner { uid, gid }) = owner
             && (uid, gid) != (old.uid(), old.gid())
@@ -102,10 +138,10 @@ pub(crate) fn file(
     // New contents do not inherit set-user-ID and set-group-ID.
     let mode = start.mode.or(old.map(|old| old.mode() & 0o777)).unwrap_or(FILE_MODE);
     new.set_permissions(Permissions::from_mode(mode & PERMISSION_BITS))?;
-    match fs::rename(&temporary.0, &path) {
+    match fs::rename(&temporary.0, path) {
         // A mounted file, such as /etc/hosts, can only be written in place.
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-            overwrite(&path, &mut new).map(drop)
+            overwrite(path, &mut new).map(drop)
         }
         renamed => renamed,
     }

@@ -4,6 +4,7 @@
 mod child;
 mod files;
 mod handover;
+mod history;
 mod machine;
 mod port;
 mod reaper;
@@ -172,14 +173,15 @@ impl Call {
 }
 
 impl Backend for Call {
-    async fn exec(&self, exec: Exec, io: Io, started: Started) -> Exit {
+    async fn exec(&self, mut exec: Exec, io: Io, started: Started) -> Exit {
         if let Err(failure) = self.wait_until_thawed().await {
             return Exit::Failed(failure);
         }
         let agent = &self.agent;
         let is_background = exec.background;
         let is_ssh_session = crate::is_ssh_session(&exec.env);
-        let id = exec.command_id.clone();
+        let resume = exec.resume.take();
+        let id = resume.as_ref().map_or(&exec.command_id, |resume| &resume.id).clone();
         let child = if exec.argv.is_empty() && !id.is_empty() {
             agent.handovers.take(&id).await
         } else {
@@ -189,7 +191,11 @@ impl Backend for Call {
             Ok(child) => child,
             Err(failure) => return Exit::Failed(failure),
         };
-        let handover = (!id.is_empty()).then(|| agent.handovers.register(id));
+        if let Some(Err(failure)) = resume.as_ref().map(|offsets| child.history.seek(offsets)) {
+            child.hang_up().await;
+            return Exit::Failed(failure);
+        }
+        let handover = (!id.is_empty()).then(|| agent.handovers.register(id.clone()));
         started.report(child.pid()).await;
         let end =
             if is_background { AttachEnd::Detached } else { child.attach(io, Target::Group).await };
@@ -198,6 +204,10 @@ impl Backend for Call {
             child = unclaimed;
         }
         let exit = match end {
+            AttachEnd::Exited(exit) if resume.is_some() => {
+                agent.handovers.keep_finished(id, child.take_finished());
+                exit
+            }
             AttachEnd::Exited(exit) => exit,
             AttachEnd::HungUp if is_ssh_session && !self.host_replaced.is_cancelled() => {
                 child.signaller().send(nix::libc::SIGHUP, Target::Group);

@@ -189,6 +189,26 @@ pub struct Exec {
     /// `argv`. Older agents fail that call.
     #[prost(string, tag = "12")]
     pub command_id: String,
+    /// The same for an exec that must lose no input or output. Older agents fail the second call.
+    #[prost(message, optional, tag = "13")]
+    pub resume: Option<Resume>,
+}
+
+/// Identifies an exec, and the positions at which its streams continue.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Resume {
+    /// Unique in the VM.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// The position of the first byte that the client sends. The process may have read further.
+    #[prost(uint64, tag = "2")]
+    pub stdin: u64,
+    /// The length of the output that the client has.
+    #[prost(uint64, tag = "3")]
+    pub stdout: u64,
+    /// The length of the error output that the client has.
+    #[prost(uint64, tag = "4")]
+    pub stderr: u64,
 }
 
 /// Omits arguments and variables, which may hold secrets.

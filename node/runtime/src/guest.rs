@@ -23,7 +23,7 @@ pub use boss_sandbox::{
     cgroup::Usage,
     commands::{Control, record::Record},
     control::Feature,
-    process::{Open, Query, Spec, Start, TerminalSize},
+    process::{Offsets, Open, Query, Spec, Start, TerminalSize},
 };
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};

@@ -58,6 +58,20 @@ pub struct Start {
     /// earlier output.
     #[serde(skip)]
     pub restored_offset: Option<u64>,
+    /// Makes a VM keep the streams of an exec that has an [`Open::resume_id`]. Without arguments,
+    /// the process continues that exec at these offsets.
+    pub offsets: Option<Offsets>,
+}
+
+/// A position in each standard stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offsets {
+    /// The position of the first byte that the caller sends.
+    pub stdin: u64,
+    /// The length of the output that the caller has.
+    pub stdout: u64,
+    /// The length of the error output that the caller has.
+    pub stderr: u64,
 }
 
 impl Open {

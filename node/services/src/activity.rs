@@ -16,6 +16,8 @@ struct State {
     uses: u64,
     /// The number of uses in progress that a hibernation would break.
     uninterruptible: usize,
+    /// A counter that is incremented when a hibernation waits for those uses.
+    waits: u64,
     wake_state: WakeState,
 }
 
@@ -52,13 +54,26 @@ pub(crate) struct BusyGuard(Activity);
 
 /// A guard for a use that cannot continue after a hibernation.
 #[must_use = "a hibernation waits only while this is held"]
-pub(crate) struct UninterruptibleGuard(Activity);
+pub(crate) struct UninterruptibleGuard {
+    activity: Activity,
+    seen_waits: u64,
+}
+
+impl UninterruptibleGuard {
+    /// Resolves once for each time that a hibernation waits for this use. Cancel-safe.
+    pub(crate) async fn awaited(&mut self) {
+        let mut states = self.activity.0.subscribe();
+        if let Ok(state) = states.wait_for(|state| state.waits != self.seen_waits).await {
+            self.seen_waits = state.waits;
+        }
+    }
+}
 
 impl Activity {
     /// Asks the hibernations that Boss chooses to wait until the guard is dropped.
     pub(crate) fn uninterruptible(&self) -> UninterruptibleGuard {
         self.0.send_modify(|state| state.uninterruptible += 1);
-        UninterruptibleGuard(self.clone())
+        UninterruptibleGuard { activity: self.clone(), seen_waits: self.0.borrow().waits }
     }
 
     /// Whether a hibernation would break no use.
@@ -66,8 +81,9 @@ impl Activity {
         self.0.borrow().uninterruptible == 0
     }
 
-    /// Resolves when a hibernation would break no use.
+    /// Asks the uses to suspend themselves, and resolves when a hibernation would break none.
     pub async fn until_interruptible(&self) {
+        self.0.send_modify(|state| state.waits += 1);
         let _ = self.0.subscribe().wait_for(|state| state.uninterruptible == 0).await;
     }
 
@@ -146,7 +162,7 @@ impl Activity {
 
 impl Drop for UninterruptibleGuard {
     fn drop(&mut self) {
-        self.0.0.send_modify(|state| state.uninterruptible -= 1);
+        self.activity.0.send_modify(|state| state.uninterruptible -= 1);
     }
 }
 

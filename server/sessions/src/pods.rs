@@ -138,7 +138,8 @@ impl Pods for PodsService {
             ) => Some(start),
             _ => None,
         });
-        let mut start = ExecStart { resume_id: String::new(), ..start.await? };
+        let mut start =
+            ExecStart { resume_id: String::new(), resume_offsets: None, ..start.await? };
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         // Arguments may be secrets.
         let program = start.command.first().map_or("", String::as_str);

@@ -1,5 +1,7 @@
 //! Tests that a move, or a hibernation that Boss has chosen, only delays the calls into a sandbox.
 
+mod long;
+
 use std::{cell::Cell, time::Duration};
 
 use boss_chaos_tests::{
@@ -9,7 +11,10 @@ use boss_chaos_tests::{
     snapshots::shell,
     wait,
 };
-use boss_client::sandbox::{AttachOptions, Command, Event, Process};
+use boss_client::{
+    Sandbox,
+    sandbox::{AttachOptions, Command, Event, Process},
+};
 use boss_proto::hibernation;
 
 use super::node_of;
@@ -36,10 +41,8 @@ async fn wait_for_output(cluster: &Cluster, command: &RunningCommand, text: &str
     cluster.wait(&format!("bossctl prints {text:?}"), is_printed).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_exec_loses_neither_input_nor_output_when_its_pod_moves() {
-    let Some(cluster) = two_nodes().await else { return };
-    let sandbox = start(&cluster.client(1), counter("agent")).await;
+/// Pipes data through an exec, and moves its pod with a stalled reader and with a fast one.
+async fn assert_exec_continues(sandbox: &Sandbox) {
     let sent: Vec<u8> = (0..=250).cycle().take(32 * MIB).collect();
     let mut process = sandbox.spawn(Command::new(["sh", "-c", "cat; exit 7"])).await.unwrap();
     let input = process.input();
@@ -60,6 +63,13 @@ async fn an_exec_loses_neither_input_nor_output_when_its_pod_moves() {
     let ((), last) = tokio::join!(write, Box::pin(read));
     assert!(matches!(&last, Event::Exited(status) if status.code() == Some(7)), "{last:?}");
     assert!(received == sent, "the output differs from the input");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_exec_loses_neither_input_nor_output_when_its_pod_moves() {
+    let Some(cluster) = two_nodes().await else { return };
+    let sandbox = start(&cluster.client(1), counter("agent")).await;
+    assert_exec_continues(&sandbox).await;
 
     // If the user hibernates the pod, the exec fails, and its program gets SIGHUP at the wake.
     let script = "trap 'echo > /hung-up; exit' HUP; echo; while :; do sleep 0.05; done";
@@ -94,6 +104,31 @@ async fn an_attached_client_loses_neither_input_nor_output_when_its_pod_moves() 
     assert!(received == sent, "the output differs from the input");
 }
 
+/// Writes /data/large while the pod moves, and abandons another write during a move.
+async fn assert_write_continues(cluster: &Cluster, sandbox: &Sandbox, contents: &[u8]) {
+    let files = sandbox.files();
+    let mut writer = files.create("/data/large", None).await.unwrap();
+    let mut abandoned = files.create("/data/abandoned", None).await.unwrap();
+    for writer in [&mut writer, &mut abandoned] {
+        writer.write(contents[..8 * MIB].to_vec()).await.unwrap();
+    }
+    sandbox.move_to(None).await.unwrap();
+    writer.write(contents[8 * MIB..16 * MIB].to_vec()).await.unwrap();
+    let upload = async {
+        let is_paused = |pod: &_| wait::holds(hibernation::is_hibernated(pod), "it is running");
+        cluster.wait_for_pod("agent", "is paused for its move", is_paused).await;
+        drop(abandoned);
+        writer.write(contents[16 * MIB..].to_vec()).await.unwrap();
+        writer.finish().await.unwrap();
+    };
+    tokio::join!(sandbox.move_to(None), Box::pin(upload)).0.unwrap();
+    let has_one_file = async || {
+        let names = shell(sandbox, "busybox ls -A /data").await.unwrap();
+        wait::holds(names.trim() == "large", names)
+    };
+    cluster.wait("no temporary file is left", has_one_file).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn file_transfers_continue_when_their_pod_moves() {
     let Some(cluster) = two_nodes().await else { return };
@@ -101,18 +136,8 @@ async fn file_transfers_continue_when_their_pod_moves() {
     let files = sandbox.files();
     let contents: Vec<u8> = (0..=250).cycle().take(24 * MIB).collect();
 
-    // The move waits for an upload.
-    let mut writer = files.create("/data/large", None).await.unwrap();
-    writer.write(contents[..16 * MIB].to_vec()).await.unwrap();
-    let upload = async {
-        let is_paused = |pod: &_| wait::holds(hibernation::is_requested(pod), "it is being copied");
-        cluster.wait_for_pod("agent", "is paused for its move", is_paused).await;
-        writer.write(contents[16 * MIB..].to_vec()).await.unwrap();
-        writer.finish().await.unwrap();
-    };
-    tokio::join!(sandbox.move_to(None), Box::pin(upload)).0.unwrap();
+    assert_write_continues(&cluster, &sandbox, &contents).await;
 
-    // It does not wait for downloads, which continue.
     let mut reader = files.open("/data/large", 0, None).await.unwrap();
     let mut download = sandbox.read_archive("/data").await.unwrap();
     let mut read = reader.next().await.unwrap().unwrap().to_vec();

@@ -7,7 +7,9 @@ use boss_proto::{hibernation::is_paused_temporarily, ids::Uid};
 use super::{Engine, HibernationEvent, Progress};
 
 /// The default grace period of a pod, which a drain or a preemption has to allow for anyway.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT_SECONDS: u32 = 30;
+/// The longest wait on a node that is short of memory.
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The wait of one hibernation.
 #[derive(Default)]
@@ -22,14 +24,19 @@ impl Engine {
     pub(super) fn awaits_calls(&mut self, uid: &Uid, generation: u32) -> bool {
         let activity = self.deps.index.activity(uid);
         let must_wait = self.desired.get(uid).is_some_and(|pod| is_paused_temporarily(pod))
-            && !activity.is_interruptible()
-            && !self.deps.index.memory.is_short();
+            && !activity.is_interruptible();
+        let memory = self.deps.index.memory.clone();
         let Some(pod) = self.pods.get_mut(uid).filter(|_| must_wait) else { return false };
         if pod.hibernation.calls.generation != Some(generation) {
             pod.hibernation.calls = CallsWait { generation: Some(generation), has_ended: false };
             let reply = self.sandbox_tasks.reply(pod, pod.attempt);
             self.sandbox_tasks.spawn("wait for calls", async move {
-                let _ = tokio::time::timeout(TIMEOUT, activity.until_interruptible()).await;
+                for _ in 0..TIMEOUT_SECONDS {
+                    let waited = tokio::time::timeout(INTERVAL, activity.until_interruptible());
+                    if waited.await.is_ok() || memory.is_short() {
+                        break;
+                    }
+                }
                 reply
                     .report(Progress::Hibernation(HibernationEvent::CallsAwaited(generation)))
                     .await;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
+use bytes::{Buf, Bytes, BytesMut};
 use nix::{
     libc,
     pty::{OpenptyResult, openpty},
@@ -28,6 +28,7 @@ use tokio::{
 };
 
 use super::{
+    history::{History, InputHistory, OutputHistory},
     reaper::{ExitWatch, Reaper},
     spawn::spawn,
     users::User,
@@ -50,9 +51,11 @@ const END_OF_INPUT: u8 = 4;
 pub(super) struct Child {
     signaller: Signaller,
     stdin: Option<pipe::Sender>,
-    stdout: pipe::Receiver,
-    /// `None` with a terminal, which has only one output.
+    /// `None` in the copy of a finished process.
+    stdout: Option<pipe::Receiver>,
+    /// Also `None` with a terminal, which has only one output.
     stderr: Option<pipe::Receiver>,
+    pub(super) history: History,
 }
 
 /// The reason that an attach ended.
@@ -116,7 +119,13 @@ impl Child {
         let ((_, stdout, stderr), _) = pipes()?;
         let (sender, exit) = watch::channel(None);
         let signaller = Signaller { pid: getpid(), exit, idle: Some(sender) };
-        Ok(Self { signaller, stdin: None, stdout, stderr })
+        Ok(Self {
+            signaller,
+            stdin: None,
+            stdout: Some(stdout),
+            stderr,
+            history: History::default(),
+        })
     }
 
     pub(super) fn spawn(exec: &Exec, reaper: &Reaper) -> Result<Self, Failure> {
@@ -132,9 +141,16 @@ impl Child {
         Ok(Self {
             signaller,
             stdin: has_stdin.then_some(agent_ends.0),
-            stdout: agent_ends.1,
+            stdout: Some(agent_ends.1),
             stderr: agent_ends.2,
+            history: History::default(),
         })
+    }
+
+    /// Moves the history of a finished process into a copy that has its exit, but no pipes.
+    pub(super) fn take_finished(&mut self) -> Self {
+        let history = std::mem::take(&mut self.history);
+        Self { signaller: self.signaller(), stdin: None, stdout: None, stderr: None, history }
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -148,14 +164,26 @@ impl Child {
     /// Forwards input, output and signals until the process exits or the caller leaves.
     pub(super) async fn attach(&mut self, io: Io, target: Target) -> AttachEnd {
         let Io { input, mut control, output } = io;
-        let Self { signaller, stdin, stdout, stderr } = self;
+        let Self { signaller, stdin, stdout, stderr, history } = self;
         let is_terminal = stderr.is_none();
-        let terminal =
-            is_terminal.then(|| rustix::io::fcntl_dupfd_cloexec(&*stdout, 0).ok()).flatten();
+        let terminal = stdout.as_ref().filter(|_| is_terminal);
+        let terminal = terminal.and_then(|master| rustix::io::fcntl_dupfd_cloexec(master, 0).ok());
         let run = async {
             tokio::join!(
-                forward_output(Some(stdout), &output, Output::Stdout, signaller),
-                forward_output(stderr.as_mut(), &output, Output::Stderr, signaller),
+                forward_output(
+                    stdout.as_mut(),
+                    &mut history.stdout,
+                    &output,
+                    Output::Stdout,
+                    signaller
+                ),
+                forward_output(
+                    stderr.as_mut(),
+                    &mut history.stderr,
+                    &output,
+                    Output::Stderr,
+                    signaller
+                ),
             );
             signaller.wait().await
         };
@@ -174,7 +202,7 @@ impl Child {
         tokio::select! {
             biased;
             end = controls => end,
-            never = forward_input(stdin, input, is_terminal) => never,
+            never = forward_input(stdin, &mut history.stdin, input, is_terminal) => never,
             exit = run => AttachEnd::Exited(exit),
         }
     }
@@ -207,7 +235,7 @@ impl Child {
             }
         };
         self.stdin = None;
-        tokio::join!(discard(Some(&mut self.stdout)), discard(self.stderr.as_mut()));
+        tokio::join!(discard(self.stdout.as_mut()), discard(self.stderr.as_mut()));
     }
 }
 
@@ -218,18 +246,30 @@ fn is_in_session(pid: Pid, session: Pid) -> bool {
 
 async fn forward_input(
     stdin: &mut Option<pipe::Sender>,
+    history: &mut InputHistory,
     mut input: mpsc::Receiver<Input>,
     is_terminal: bool,
 ) -> AttachEnd {
     while let Some(next) = input.recv().await {
-        let Some(open) = stdin else { continue };
-        let stays_open = match next {
-            Input::Data(bytes) => open.write_all(&bytes).await.is_ok(),
-            Input::End => is_terminal && open.write_all(&[END_OF_INPUT]).await.is_ok(),
+        let mut bytes = match next {
+            Input::Data(bytes) => history.new_part(bytes),
+            Input::End if is_terminal => Bytes::from_static(&[END_OF_INPUT]),
+            Input::End => {
+                *stdin = None;
+                continue;
+            }
         };
-        if !stays_open {
-            *stdin = None;
+        // The count must be exact whenever this future is dropped.
+        while let Some(open) = stdin.as_mut().filter(|_| !bytes.is_empty()) {
+            match open.write(&bytes).await {
+                Ok(length @ 1..) => {
+                    bytes.advance(length);
+                    history.written += length as u64;
+                }
+                _ => *stdin = None,
+            }
         }
+        history.written += bytes.len() as u64;
     }
     pending().await
 }
@@ -238,10 +278,14 @@ async fn forward_input(
 /// is already buffered.
 async fn forward_output(
     source: Option<&mut pipe::Receiver>,
+    history: &mut OutputHistory,
     sink: &mpsc::Sender<Output>,
-    wrap: fn(bytes::Bytes) -> Output,
+    wrap: fn(Bytes) -> Output,
     process: &Signaller,
 ) {
+    while let Some(bytes) = history.next_unsent() {
+        let Ok(()) = sink.send(wrap(bytes)).await else { return pending().await };
+    }
     let Some(source) = source else { return };
     let mut drain_deadline = std::pin::pin!(async {
         process.wait().await;
@@ -261,6 +305,7 @@ async fn forward_output(
         if length == 0 {
             return;
         }
+        history.push(&buffer);
         permit.send(wrap(buffer.split().freeze()));
         late_bytes += if process.exit.borrow().is_some() { length } else { 0 };
     }

@@ -86,13 +86,12 @@ impl Programs {
         }
     }
 
-    /// Starts a program that the caller manages, and returns its PID and mark. `command_id` is
-    /// empty unless its output is kept.
+    /// Starts a program that the caller manages, and returns its PID and mark.
     pub(super) fn launch(
         &mut self,
         plan: &Plan,
         start: &Start,
-        command_id: &str,
+        id: &str,
         stdio: ExecStdio,
     ) -> Result<Launched, StartError> {
         self.started_count += 1;
@@ -104,7 +103,7 @@ impl Programs {
         let env = term.into_iter().chain(base_env).chain(spec_env);
         if plan.shim.is_some() {
             let env = env.map(|(name, value)| format!("{name}={value}")).collect();
-            let (pid, reports) = shim::relay(plan, mark, start, command_id, env, stdio)?;
+            let (pid, reports) = shim::relay(plan, mark, start, id, env, stdio)?;
             let sandbox_pid = PID_LIMIT + pid.as_raw_pid().unsigned_abs();
             return Ok(Launched { pid, mark, sandbox_pid, relay: Some(reports) });
         }

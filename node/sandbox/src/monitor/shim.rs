@@ -14,7 +14,7 @@ use std::{
 
 use boss_guest::{
     SOCKET,
-    protocol::{self, Exec, FailureKind, Frame, RESPONSE_BYTES_MAX, Rlimit, Size},
+    protocol::{self, Exec, FailureKind, Frame, RESPONSE_BYTES_MAX, Resume, Rlimit, Size},
     relay,
     shim::DESCRIPTORS_VARIABLE,
 };
@@ -39,7 +39,7 @@ use crate::{
         pid_one::PidOne,
         spawn::{self, Child, ExecStdio, StartError, TERMINAL_TYPE},
     },
-    process::Start,
+    process::{Offsets, Start},
     spec::SANDBOX_ID_VARIABLE,
 };
 
@@ -148,14 +148,20 @@ pub(super) fn relay(
     plan: &Plan,
     mark: ProcessMark,
     start: &Start,
-    command_id: &str,
+    id: &str,
     env: Vec<String>,
     stdio: ExecStdio,
 ) -> Result<(Pid, Reports), StartError> {
     let stdio = stdio.into_stdio()?;
     let exec = Exec {
         argv: if start.restored_offset.is_some() { Vec::new() } else { start.spec.args.clone() },
-        command_id: command_id.to_owned(),
+        command_id: if start.keep_output { id.to_owned() } else { String::new() },
+        resume: start.offsets.map(|Offsets { stdin, stdout, stderr }| Resume {
+            id: id.to_owned(),
+            stdin,
+            stdout,
+            stderr,
+        }),
         env,
         working_dir: start.spec.working_dir.clone(),
         user: start.spec.user.clone(),

@@ -79,9 +79,7 @@ async fn unpack(
         match input.next().await.and_then(|request| request.body) {
             Some(Request::Data(bytes)) => Ok(Some((bytes, input))),
             Some(Request::End(_)) => Ok(None),
-            Some(Request::Start(_)) | None => {
-                Err(io::Error::other("the sender disconnected before the end of the archive"))
-            }
+            _ => Err(io::Error::other("the sender disconnected before the end of the archive")),
         }
     });
     let place = if start.into_directory { Place::Inside } else { Place::Named };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_node_runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start};
+use boss_node_runtime::guest::{self, Feature, Guest, Io, Offsets, Open, Outcome, Start};
 use boss_proto::{
     commands::exec_spec,
     intent::SandboxClass,
@@ -30,12 +30,11 @@ impl ExecStream {
     /// session.
     pub(super) async fn run(mut self) -> Result<(), Error> {
         let (guest, uid) = (self.sandbox.guest(), self.sandbox.id.uid.as_str().into());
-        // A VM's snapshot lacks the data that is on its way to and from the program.
+        // In any other sandbox, the monitor keeps the streams.
         let class = self.sandbox.runtime.description().class();
-        let is_lost_in_hibernation = matches!(class, SandboxClass::Microvm | SandboxClass::Vm)
-            && self.start.session.is_empty();
-        let _uninterruptible =
-            is_lost_in_hibernation.then(|| self.index.activity(&uid).uninterruptible());
+        let is_vm = matches!(class, SandboxClass::Microvm | SandboxClass::Vm);
+        let is_background = self.start.options.as_ref().is_some_and(|options| options.background);
+        self.start.resume_offsets.take_if(|_| !is_vm || is_background);
         let mut outcome = self.open(&*guest).await;
         if matches!(outcome, Err(guest::Error::Unsupported(Feature::Sessions)))
             && !self.start.command.is_empty()
@@ -86,12 +85,16 @@ impl ExecStream {
         let mut open = request(&self.start);
         let span = trace_process(&self.sandbox, &mut open);
         let running = guest.open(open, Io { input: input.boxed(), output });
-        let forwarding = forward(received, &self.output, move |output| match output {
-            guest::Output::Record(record) if is_resume => Some(v1::ExecResponse {
-                input_offset: Some(record.input_bytes),
-                ..Default::default()
-            }),
-            output => response(output, has_id),
+        let mut starting = self.starting.take();
+        let forwarding = forward(received, &self.output, move |output| {
+            starting.take();
+            match output {
+                guest::Output::Record(record) if is_resume => Some(v1::ExecResponse {
+                    input_offset: Some(record.input_bytes),
+                    ..Default::default()
+                }),
+                output => response(output, has_id),
+            }
         });
         let process_io = async { tokio::join!(running, forwarding).0 };
         if let Some(outcome) = disconnected.run_until_cancelled(process_io).await {
@@ -170,10 +173,15 @@ fn request(start: &v1::ExecStart) -> Open {
         spec.env.insert(0, format!("TERM={term}"));
     }
     let resume_id = start.resume_id.clone();
-    if start.session.is_empty() {
+    // The monitor of a restored VM knows no exec, so it starts one that continues the guest's.
+    if start.session.is_empty() || start.resume_offsets.is_some() {
         let detach = start.options.as_ref().is_some_and(|options| options.background);
         let linger = (!detach).then_some(Duration::ZERO);
-        return Open { detach, linger, resume_id, ..Open::exec(spec) };
+        let offsets = start
+            .resume_offsets
+            .map(|v1::ExecOffsets { stdin, stdout, stderr }| Offsets { stdin, stdout, stderr });
+        let start = Some(Start { spec, offsets, ..Start::default() });
+        return Open { start, detach, linger, resume_id, ..Open::default() };
     }
     if !resume_id.is_empty() {
         let attach = Open::attach(&start.session, start.after);

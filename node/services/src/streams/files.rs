@@ -3,14 +3,18 @@
 
 use std::{future::pending, time::Duration};
 
-use boss_client::tunnel::{Frames, Incoming, Socket, frame_bytes, write_message};
+use boss_client::tunnel::{Frames, Incoming, Socket, frame_bytes, frame_message, write_message};
 use boss_node_runtime::guest;
 use boss_proto::{
     commands::SANDBOX_ERROR,
     limits::{EXEC_MESSAGE_BYTES_MAX, FILE_OPERATIONS_PER_POD_MAX},
-    v1::{FileResponse, FileStart, SandboxFailure, file_response::Body, file_start::Operation},
+    v1::{
+        CallEnd, FileRequest, FileResponse, FileStart, SandboxFailure, file_request::Body::Suspend,
+        file_response::Body, file_start::Operation,
+    },
 };
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadHalf, WriteHalf, split};
 
@@ -55,7 +59,7 @@ async fn run(
         FileStart::decode(request.clone()).map_err(|error| failure(SANDBOX_ERROR, error))?;
     let is_long_lived =
         matches!(start.operation(), Operation::Watch | Operation::Sftp | Operation::Listen);
-    let _uninterruptible = call.protect(start.operation());
+    let mut uninterruptible = call.protect(start.operation());
     let _slot = match start.operation() {
         Operation::Watch => WATCHES.try_acquire(&call.uid),
         Operation::Sftp | Operation::Listen => SFTP_SESSIONS.try_acquire(&call.uid),
@@ -67,11 +71,24 @@ async fn run(
     let sandbox = &access.sandbox;
     let connection = sandbox.guest().files(request).await.map_err(guest_failure)?;
     let (from_guest, mut to_guest) = split(connection);
+    let mut resumable = uninterruptible.as_mut().filter(|_| start.resume_id.is_some());
     let upload = async {
         let copying = async {
-            while let Ok(request) = from_server.next_encoded().await
-                && to_guest.write_all(&frame_bytes(request)).await.is_ok()
-            {}
+            loop {
+                // The guest of an earlier release ignores the request, so the copy goes on.
+                let frame = tokio::select! {
+                    Some(()) = OptionFuture::from(resumable.as_mut().map(|guard| guard.awaited())) => {
+                        frame_message(&FileRequest { body: Some(Suspend(CallEnd {})) })
+                    }
+                    request = from_server.next_encoded() => match request {
+                        Ok(request) => frame_bytes(request),
+                        Err(_) => break,
+                    },
+                };
+                if to_guest.write_all(&frame).await.is_err() {
+                    break;
+                }
+            }
         };
         // Ignore copy errors, because a guest that stops reading sends its own error. End a watch
         // or SFTP when the sandbox exits, or it would keep the sandbox's mounts alive.

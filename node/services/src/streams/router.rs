@@ -32,7 +32,10 @@ use super::{
     network, ports, profile, records, reverse, tunnel, udp,
     usage::UsageStream,
 };
-use crate::{builds::Builds, sandbox::Sandbox, sandbox_index::SandboxIndex, snapshots};
+use crate::{
+    activity::UninterruptibleGuard, builds::Builds, sandbox::Sandbox, sandbox_index::SandboxIndex,
+    snapshots,
+};
 
 /// The routes of the calls that need the pod's processes or files.
 const ROUTES_INTO_SANDBOX: [&str; 8] = [
@@ -54,6 +57,8 @@ pub(super) struct StreamCall<'a> {
     /// The encoded request.
     pub(super) request: Bytes,
     pub(super) channels: StreamChannels,
+    /// Delays a hibernation until an exec has started its program.
+    pub(super) starting: Option<UninterruptibleGuard>,
 }
 
 /// The handler of a call.
@@ -124,10 +129,12 @@ pub(super) async fn serve(call: Incoming, context: &StreamContext) {
     let hold =
         if matches!(name, Exec::NAME | ExecWithOptions::NAME) { Hold::Start } else { Hold::All };
     let pod = Uid::from(segments.next().filter(|_| enters_sandbox).unwrap_or_default());
-    while_awake(&context.index, &pod, hold, dispatch(call, context)).await;
+    // Once the call is accepted, the server may only resume its program, and never start it again.
+    let starting = (hold == Hold::Start).then(|| context.index.activity(&pod).uninterruptible());
+    while_awake(&context.index, &pod, hold, dispatch(call, context, starting)).await;
 }
 
-async fn dispatch(call: Incoming, context: &StreamContext) {
+async fn dispatch(call: Incoming, context: &StreamContext, starting: Option<UninterruptibleGuard>) {
     let Some(route) = call.path().split('/').nth(1).and_then(route) else {
         return call.refuse(&unknown_path());
     };
@@ -143,8 +150,9 @@ async fn dispatch(call: Incoming, context: &StreamContext) {
             scope(span.context(), handler(call, context)).await
         }
         (Ok(permit), Route::Stream(handler)) => {
-            let start =
-                |request, channels| handler(StreamCall { context, pod_uid, request, channels });
+            let start = |request, channels| {
+                handler(StreamCall { context, pod_uid, request, channels, starting })
+            };
             let serving = Box::pin(tunnel::serve_stream(call, &permit.evicted, start));
             scope(span.context(), serving).await;
         }
@@ -169,6 +177,7 @@ pub(super) struct ContainerStream<P: Purpose> {
     pub(super) sandbox: Sandbox,
     pub(super) input: Input<P>,
     pub(super) output: Output<P>,
+    pub(super) starting: Option<UninterruptibleGuard>,
 }
 
 impl<P: Purpose> ContainerStream<P> {
@@ -182,7 +191,15 @@ impl<P: Purpose> ContainerStream<P> {
         let index = call.context.index.clone();
         let sandbox = latest(&index, call.pod_uid.clone(), container(&start))?;
         let (input, output) = call.channels.split();
-        let work = box_handler(run(Self { start, index: index.clone(), sandbox, input, output }));
+        let starting = call.starting;
+        let work = box_handler(run(Self {
+            start,
+            index: index.clone(),
+            sandbox,
+            input,
+            output,
+            starting,
+        }));
         let uid = Uid::from(call.pod_uid);
         Ok(Box::pin(async move {
             let _busy = index.wake(&uid).await?;

@@ -62,7 +62,7 @@ impl Files for PodsService {
                 after_start(request.into_inner(), |request| match &request.body {
                     Some(RequestBody::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
                     Some(RequestBody::End(_)) => true,
-                    Some(RequestBody::Start(_)) | None => false,
+                    Some(RequestBody::Start(_) | RequestBody::Suspend(_)) | None => false,
                 })
             }
             // Keep the input open, because closing it would cancel a file watch.

@@ -20,6 +20,7 @@ use crate::{
 };
 
 /// Follows the sandbox of one call through its pauses.
+#[derive(Clone)]
 pub(super) struct Pauses {
     service: PodsService,
     /// It expects the sandbox id, which a move keeps.
@@ -31,6 +32,7 @@ pub(super) struct Pauses {
 }
 
 /// Identifies a period in which a sandbox has run without a hibernation or a move.
+#[derive(Clone)]
 struct Run {
     pod_uid: String,
     transition: Option<(u32, RunState)>,

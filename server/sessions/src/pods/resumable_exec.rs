@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use boss_proto::{
     streams::{Exec, Purpose},
-    v1::{ExecRequest, ExecResponse, ExecStart, exec_response::Body},
+    v1::{ExecOffsets, ExecRequest, ExecResponse, ExecStart, exec_response::Body},
 };
 use futures_util::{
     FutureExt, StreamExt,
@@ -21,8 +21,10 @@ use super::{
 
 struct Relay {
     pauses: Pauses,
-    /// The request that resumes the program. Its `after` counts the output that was relayed.
+    /// The request that resumes the program.
     resume: ExecStart,
+    /// Counts the output that was relayed.
+    offsets: ExecOffsets,
     input: Arc<Mutex<Input<ExecRequest>>>,
     output: ResponseStream<ExecResponse>,
 }
@@ -44,7 +46,9 @@ where
     let input = input.take_until(service.until_revoked(access.clone())).boxed();
     let input = Arc::new(Mutex::new(Input::new(input)));
     let requests = Input::requests(Arc::clone(&input).lock_owned().await);
-    let request = ExecStart { resume_id: id.clone(), ..start.clone() };
+    let offsets = ExecOffsets::default();
+    let request =
+        ExecStart { resume_id: id.clone(), resume_offsets: Some(offsets), ..start.clone() };
     let output = service.stream::<P>(node, holder.clone(), pod, &request, requests).await?;
     let resume = ExecStart {
         container: request.container,
@@ -52,10 +56,12 @@ where
         // An agent that cannot resume a program then starts none.
         session: id.clone(),
         resume_id: id,
-        after: Some(0),
         ..ExecStart::default()
     };
-    Ok(service.while_authorized(authorized, Relay { pauses, resume, input, output }.into_stream()))
+    Ok(service.while_authorized(
+        authorized,
+        Relay { pauses, resume, offsets, input, output }.into_stream(),
+    ))
 }
 
 impl Relay {
@@ -69,9 +75,10 @@ impl Relay {
         loop {
             match self.output.next().await.transpose() {
                 Ok(response) => {
-                    let body = response.as_ref().and_then(|response| response.body.as_ref());
-                    if let Some(Body::Output(bytes) | Body::ErrorOutput(bytes)) = body {
-                        *self.resume.after.get_or_insert_default() += bytes.len() as u64;
+                    match response.as_ref().and_then(|response| response.body.as_ref()) {
+                        Some(Body::Output(bytes)) => self.offsets.stdout += bytes.len() as u64,
+                        Some(Body::ErrorOutput(bytes)) => self.offsets.stderr += bytes.len() as u64,
+                        _ => {}
                     }
                     return Ok(response);
                 }
@@ -86,6 +93,8 @@ impl Relay {
         // This ends the old call's use of the input.
         self.output = stream::empty().boxed();
         let mut input = Arc::clone(&self.input).lock_owned().await;
+        self.resume.after = Some(self.offsets.stdout + self.offsets.stderr);
+        self.resume.resume_offsets = Some(ExecOffsets { stdin: input.start(), ..self.offsets });
         loop {
             let (sender, receiver) = oneshot::channel();
             let requests = stream::once(receiver).flat_map(stream::iter).flat_map(Input::requests);

@@ -1,10 +1,11 @@
-//! Relays a file operation. If its pod is moved, or hibernated to make room, the server repeats the
-//! operation, and skips the responses that the caller already has.
+//! Relays a file operation. If its pod is moved, or hibernated to make room, the server continues a
+//! write. It repeats any other operation, and skips the responses that the caller already has.
 
 use std::sync::Arc;
 
+use boss_base::tasks::OnExit;
 use boss_proto::{
-    commands::{NOT_RUNNING, SANDBOX_ERROR},
+    commands::{NOT_RUNNING, SANDBOX_ERROR, UPLOAD_INTERRUPTED},
     v1::{
         FileEvent, FileRequest, FileResponse, FileStart, file_event::Type, file_response::Body,
         file_start::Operation,
@@ -31,6 +32,8 @@ struct Relay {
     relayed: Content,
     /// The part of `relayed` that the current attempt has produced again.
     repeated: Option<Content>,
+    /// Whether the sandbox keeps the contents of a write that has not continued yet.
+    is_suspended: bool,
 }
 
 /// Identifies the contents and the paths in a sequence of responses. Other metadata changes in a move.
@@ -51,9 +54,13 @@ impl Content {
 pub(super) async fn start(
     service: &PodsService,
     authorized: &AuthorizedPod,
-    start: FileStart,
+    mut start: FileStart,
     input: BoxStream<'static, FileRequest>,
 ) -> Result<ResponseStream<FileResponse>, Status> {
+    start.resume_id = None;
+    if start.operation() == Operation::Write {
+        (start.resume_id, start.offset) = (Some(service.sessions.deps.clock.random_u64()), 0);
+    }
     // The output cannot end while its reader is stalled, so the input ends by itself.
     let input = input.take_until(service.until_revoked(authorized.access.clone())).boxed();
     // Their state is in the process that serves them.
@@ -65,7 +72,9 @@ pub(super) async fn start(
     let input = Arc::new(Mutex::new(Input::new(input)));
     let requests = Input::requests(Arc::clone(&input).lock_owned().await);
     let output = service.call_files(authorized, &start, requests).await?;
-    let relay = Relay { pauses, start, input, output, relayed: Content::default(), repeated: None };
+    let relayed = Content::default();
+    let relay =
+        Relay { pauses, start, input, output, relayed, repeated: None, is_suspended: false };
     let next = |mut relay: Relay| async move { Ok(relay.next().await?.map(|next| (next, relay))) };
     Ok(stream::try_unfold(relay, next).boxed())
 }
@@ -73,15 +82,22 @@ pub(super) async fn start(
 impl Relay {
     async fn next(&mut self) -> Result<Option<FileResponse>, Status> {
         loop {
-            match self.output.try_next().await {
+            let failed = match self.output.try_next().await {
+                Ok(Some(FileResponse { body: Some(Body::Suspended(length)) })) => {
+                    (self.start.offset, self.is_suspended) = (length, true);
+                    Err(Error::Unavailable("the pod was paused during the write".to_owned()).into())
+                }
                 Ok(Some(FileResponse { body: Some(body) })) if !may_be_pause(&body) => {
                     if let Some(body) = self.new_part(body)? {
                         return Ok(Some(FileResponse { body: Some(body) }));
                     }
+                    continue;
                 }
                 Ok(None) => return Ok(None),
-                failed if self.repeat().boxed().await.is_none() => return failed,
-                _ => {}
+                failed => failed,
+            };
+            if !self.repeat().boxed().await? {
+                return failed;
             }
         }
     }
@@ -119,22 +135,43 @@ impl Relay {
         Ok(Some(body))
     }
 
-    /// Waits for the end of a pause, and starts the operation again. Returns `None` if it has failed
-    /// for another reason, or if the start of its input is no longer kept.
-    async fn repeat(&mut self) -> Option<()> {
+    /// Waits for the end of a pause, and starts the operation again. Returns false if it has failed
+    /// for another reason.
+    async fn repeat(&mut self) -> Result<bool, Error> {
         // This ends the old call's use of the input.
         self.output = stream::empty().boxed();
         loop {
             let mut input = Arc::clone(&self.input).lock_owned().await;
-            input.rewind(0)?;
-            let authorized = self.pauses.wait_for_end().await?;
+            let Some(authorized) = self.pauses.wait_for_end().await else { return Ok(false) };
+            let offset = self.start.resume_id.map_or(0, |_| self.start.offset);
+            input
+                .rewind(offset)
+                .ok_or_else(|| Error::Unavailable(UPLOAD_INTERRUPTED.to_owned()))?;
             let opened =
                 self.pauses.service().call_files(&authorized, &self.start, Input::requests(input));
             // The pod may have been paused again.
             let Ok(output) = opened.await else { continue };
             (self.output, self.repeated) = (output, Some(Content::default()));
-            return Some(());
+            self.is_suspended = false;
+            return Ok(true);
         }
+    }
+}
+
+impl Drop for Relay {
+    /// Continues an abandoned write without input, so that the sandbox removes its contents.
+    fn drop(&mut self) {
+        if !self.is_suspended {
+            return;
+        }
+        let (mut pauses, start) = (self.pauses.clone(), self.start.clone());
+        self.pauses.service().sessions.tasks().spawn("discard a write", OnExit::Log, async move {
+            let Some(authorized) = pauses.wait_for_end().await else { return };
+            let call = pauses.service().call_files(&authorized, &start, stream::empty().boxed());
+            if let Ok(output) = call.await {
+                output.count().await;
+            }
+        });
     }
 }
 
@@ -148,6 +185,6 @@ fn content_of(body: &Body) -> &[u8] {
         Body::Data(data) => data,
         Body::Info(info) => info.path.as_bytes(),
         Body::Totals(_) => b"\0",
-        Body::Event(_) | Body::Failure(_) | Body::End(_) => &[],
+        Body::Event(_) | Body::Failure(_) | Body::End(_) | Body::Suspended(_) => &[],
     }
 }

@@ -86,7 +86,9 @@ impl Processes {
         let exists = is_stored
             || self.get(id).is_some_and(|process| !(needs_active && process.is_retired()));
         match &request.start {
-            Some(start) if exists && start.keep_output != is_stored => {
+            Some(start)
+                if exists && (start.keep_output != is_stored || start.offsets.is_some()) =>
+            {
                 let message = format!("another process already has the id {id:?}; use a new id");
                 Err(Refusal::new(COMMAND_EXISTS, message))
             }
@@ -112,7 +114,10 @@ impl Processes {
         process.record.id.clone_from(&request.id);
         process.record.spec = start.spec.clone();
         process.record.started_at_us = time::unix_micros();
-        process.is_internal = start.is_internal;
+        process.record.input_bytes = start.offsets.map_or(0, |offsets| offsets.stdin);
+        // A continued exec has no command to show.
+        process.is_internal =
+            start.is_internal || (start.offsets.is_some() && start.spec.args.is_empty());
         if request.screen {
             process.stdio.emulate_screen();
         }
@@ -124,7 +129,8 @@ impl Processes {
             // The variables may be secrets, and the caller did not ask for them to be recorded.
             process.record.spec.env.clear();
             process.stdio.output.retains_recent = true;
-            process.stdio.output.retains_in_flight = !request.resume_id.is_empty();
+            process.stdio.output.retains_in_flight =
+                !request.resume_id.is_empty() && start.offsets.is_none();
         }
         process.launch(start, context.plan, context.programs);
         if process.pid().is_none() && context.programs.is_main_exiting() {

@@ -72,9 +72,8 @@ impl Process {
             self.is_restored = true;
             self.stdio.output.start_at(offset);
         }
-        let command_id = if start.keep_output { &*self.record.id } else { "" };
         let stdio = self.stdio.open(&start.spec, programs.terminals()).map_err(spawn::stdio_failed);
-        match stdio.and_then(|stdio| programs.launch(plan, start, command_id, stdio)) {
+        match stdio.and_then(|stdio| programs.launch(plan, start, &self.record.id, stdio)) {
             Ok(child) => self.child = Some(child),
             Err(StartError { reason, message, program }) => {
                 let reason = program.unwrap_or_else(|| reason.to_string());

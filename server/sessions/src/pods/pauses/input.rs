@@ -13,6 +13,9 @@ use futures_util::{
 };
 use tokio::sync::OwnedMutexGuard;
 
+/// A VM has about as much in flight as the way to its monitor.
+const KEPT_BYTES: usize = 2 * EXEC_IN_FLIGHT_BYTES_MAX;
+
 /// A message from a caller.
 pub(in crate::pods) trait Message: Clone + Send + 'static {
     fn role(&self) -> Role<'_>;
@@ -104,6 +107,11 @@ impl<M: Message> Input<M> {
         self.end
     }
 
+    /// Returns the offset of the oldest byte that is kept.
+    pub(in crate::pods) fn start(&self) -> u64 {
+        self.end - self.recent.len() as u64
+    }
+
     /// Continues after the bytes that the sandbox has received. Fails if the next ones are not kept.
     pub(in crate::pods) fn rewind(&mut self, offset: u64) -> Option<()> {
         let missing = usize::try_from(self.end.checked_sub(offset)?).ok()?;
@@ -123,8 +131,7 @@ impl<M: Message> Input<M> {
         let message = self.caller.next().await?;
         match message.role() {
             Role::Bytes(bytes) => {
-                let excess =
-                    (self.recent.len() + bytes.len()).saturating_sub(EXEC_IN_FLIGHT_BYTES_MAX);
+                let excess = (self.recent.len() + bytes.len()).saturating_sub(KEPT_BYTES);
                 self.recent.drain(..excess);
                 self.recent.extend(bytes);
                 self.end += bytes.len() as u64;
@@ -145,7 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn input_is_repeated_from_any_offset_that_may_have_been_in_flight() {
-        let bytes: Vec<u8> = (0..=250).cycle().take(2 * EXEC_IN_FLIGHT_BYTES_MAX).collect();
+        let bytes: Vec<u8> = (0..=250).cycle().take(2 * KEPT_BYTES).collect();
         let end = Body::InputEnd(ExecInputEnd {});
         let chunks = bytes.chunks(50_000).map(|chunk| Body::Input(chunk.to_vec().into()));
         let bodies: Vec<_> = chunks.chain([end.clone()]).collect();
@@ -153,7 +160,7 @@ mod tests {
         let mut input = Input::new(requests.boxed());
         while input.next().await.is_some() {}
 
-        for offset in [bytes.len() - 1, EXEC_IN_FLIGHT_BYTES_MAX, bytes.len()] {
+        for offset in [bytes.len() - 1, KEPT_BYTES, bytes.len()] {
             input.rewind(offset as u64).unwrap();
             let mut repeated = Vec::new();
             loop {
@@ -164,7 +171,7 @@ mod tests {
             }
             assert!(repeated == bytes[offset..], "from {offset}");
         }
-        assert_eq!(input.rewind(EXEC_IN_FLIGHT_BYTES_MAX as u64 - 1), None);
+        assert_eq!(input.rewind(KEPT_BYTES as u64 - 1), None);
         assert_eq!(input.rewind(bytes.len() as u64 + 1), None);
     }
 }
