@@ -4,6 +4,8 @@
 pub use boss_verify::checkers::*;
 
 pub mod bindings;
+pub mod claims;
+pub mod commands;
 pub mod entries;
 pub mod forks;
 pub mod growth;
@@ -13,9 +15,11 @@ pub mod leaks;
 pub mod moves;
 pub mod panics;
 pub mod pods;
+pub mod replays;
 pub mod replicas;
 pub mod restored;
 pub mod services;
+pub mod snapshots;
 pub mod stateful_sets;
 pub mod states;
 pub mod terms;

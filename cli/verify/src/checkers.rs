@@ -6,8 +6,6 @@
 //! history is valid only if both accept it.
 
 pub mod authorizer;
-pub mod claims;
-pub mod commands;
 pub mod coverage;
 pub mod evidence;
 pub mod generate;
@@ -17,13 +15,11 @@ pub mod permissions;
 pub mod quotas;
 pub mod rejections;
 pub mod relists;
-pub mod replays;
 pub mod revocations;
 pub mod search;
 pub mod selections;
 pub mod sets;
 pub mod shortest;
-pub mod snapshots;
 pub mod stale_reads;
 pub mod watches;
 pub mod witness;
