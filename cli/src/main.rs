@@ -16,14 +16,14 @@ fn main() -> ExitCode {
     };
     // A single-threaded runtime is enough for a client and starts faster. Benchmarks need more
     // threads.
-    let follows_program = cli.command.stays_attached();
-    let mut builder = if follows_program || matches!(cli.command, Command::Bench(_)) {
+    let streams_output = cli.command.streams_output();
+    let mut builder = if streams_output || matches!(cli.command, Command::Bench(_)) {
         Builder::new_multi_thread()
     } else {
         Builder::new_current_thread()
     };
-    if follows_program {
-        // The worker handles signals while the main thread is blocked on standard output.
+    if streams_output {
+        // The worker handles signals and keepalives while the main thread is blocked on standard output.
         builder.worker_threads(1);
     }
     let runtime = builder.enable_all().build();

@@ -139,3 +139,22 @@ async fn port_forward_carries_data_and_half_closes_in_both_directions() {
     let refused = cluster.client(1).port_forward(start).await.err().expect("the port is closed");
     assert!(refused.to_string().contains("port 1"), "{refused}");
 }
+
+mod long {
+    use boss_chaos_tests::binaries;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_reader_may_stall_for_longer_than_the_keepalive_timeout() {
+        let cluster = cluster_with_pod().await;
+        fs::write(cluster.dir().join("work/large"), vec![0; 32 << 20])
+            .expect("the file is writable");
+        let program = binaries::find("bossctl").expect("bossctl is built");
+        let shell =
+            Bossctl::of(&cluster).with_program("/bin/sh".into(), vec![("PROGRAM", program)]);
+        let script = r#""$PROGRAM" cp host:large - | { sleep 35; tar xO | wc -c; } &
+            "$PROGRAM" file read host:large | { sleep 35; wc -c; }; wait"#;
+        assert_eq!(shell.succeed(&["-c", script]).await, "33554432\n".repeat(2));
+    }
+}

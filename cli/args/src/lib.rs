@@ -366,6 +366,25 @@ impl Command {
         }
     }
 
+    /// Returns whether the command may write to standard output while one of its calls is open.
+    #[must_use]
+    pub fn streams_output(&self) -> bool {
+        use Command::{Build, Cluster, Commands, Cp, Egress, File, Image, Volume};
+        self.stays_attached()
+            || self.is_read_only()
+            || matches!(
+                self,
+                Build(_)
+                    | Cluster(_)
+                    | Commands(_)
+                    | Cp(_)
+                    | Egress(_)
+                    | File(_)
+                    | Image(_)
+                    | Volume(_)
+            )
+    }
+
     /// Returns whether the command is read-only, in which case an empty namespace means all.
     /// Commands not listed here count as writing.
     #[must_use]
