@@ -31,6 +31,8 @@ pub const SNAPSHOT: &str = "snapshot-checkpoint";
 /// The marker, in a sandbox's directory, with which its execs wait for their callers after a
 /// hibernation. Without it, they get a hangup.
 pub const KEEPS_EXECS: &str = "keeps-execs";
+/// The file of a VM's checkpoint with the recent output of its main process.
+pub const MAIN_OUTPUT: &str = "main-output.json";
 const COMPLETE: &str = "complete";
 const CLAIMED: &str = "claimed";
 const SYNCED: &str = "synced";

@@ -3,7 +3,11 @@
 use std::{fs, io, path::Path};
 
 use boss_proto::intent::Reason;
-use boss_sandbox::{checkpoint::Checkpoint, commands::RESTORED, files};
+use boss_sandbox::{
+    checkpoint::{Checkpoint, MAIN_OUTPUT},
+    commands::RESTORED,
+    files,
+};
 use boss_vm::{
     hardware::{Host, SavedGuest, Shape},
     shim,
@@ -69,6 +73,7 @@ pub(super) fn adopt(dir: &Path) -> Result<Option<SavedMachine>, Error> {
             let _ = fs::remove_file(dir.join(name));
             fs::hard_link(checkpoint.dir().join(name), dir.join(name))?;
         }
+        let _ = fs::hard_link(checkpoint.dir().join(MAIN_OUTPUT), dir.join(MAIN_OUTPUT));
         files::read(checkpoint.dir(), STATE)?.ok_or_else(|| io::ErrorKind::NotFound.into())
     };
     link().map(Some).map_err(|error: io::Error| {

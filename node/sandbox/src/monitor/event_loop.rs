@@ -138,6 +138,9 @@ impl<'a> EventLoop<'a> {
                 self.log.finish(time::unix_micros());
                 self.server.notify_log_followers();
                 self.processes.save_final_output(dir, self.plan);
+                if self.plan.shim.is_some() {
+                    self.processes.save_main_output(dir);
+                }
                 return Ok((self.exit(), self.processes));
             }
             self.meter.poll(time::boottime(), time::unix_micros());

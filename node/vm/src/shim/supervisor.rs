@@ -17,6 +17,7 @@ use boss_guest::protocol::{
     Exit, Failure, FailureKind,
     machine::{Action, Response},
 };
+use futures_util::{FutureExt, future::maybe_done};
 use tokio::{
     net::UnixListener,
     signal::unix::{Signal, SignalKind, signal},
@@ -64,7 +65,7 @@ impl Supervisor {
 
     /// Runs until `main` completes or the VM exits.
     pub(super) async fn run(&mut self, main: impl Future<Output = Exit>) -> Exit {
-        let mut main = pin!(main);
+        let mut main = pin!(maybe_done(main));
         let has_agent = self.agent.is_some();
         // The action to send to the agent immediately, instead of the next heartbeat.
         let mut next = None;
@@ -82,9 +83,14 @@ impl Supervisor {
                 },
                 error = heartbeat => return lost_exit(&error),
                 // Calls to a suspended guest wait in the socket's backlog, where they take no descriptors.
-                exit = &mut main, if !is_suspended => return exit,
+                () = &mut main, if !is_suspended => return main.take_output().expect("it is done"),
                 Ok((request, caller)) = control::accept(&self.requests) => {
-                    control::respond(caller, &         self.handle(request) .await).await;
+                    // Output that stays in this process would be lost in a hibernation.
+                    let response = tokio::select! {
+                        response = self.handle(request) => response,
+                        never = main.as_mut().then(|()| pending()), if !is_suspended => never,
+                    };
+                    control::respond(caller, &response).await;
                 }
                 // The agent forwards the signal. Sync now, because SIGKILL may follow and would
                 // lose the guest's page cache.

@@ -10,7 +10,7 @@ use boss_chaos_tests::{
 };
 use boss_client::{
     Sandbox,
-    sandbox::{Command, Event, Place},
+    sandbox::{AttachOptions, Command, Event, Place},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -66,7 +66,7 @@ async fn stalled_uploads_of_archives_are_sent_again_after_a_move() {
 }
 
 #[test]
-fn execs_and_writes_in_a_microvm_continue_when_it_moves() {
+fn execs_writes_and_an_attach_in_a_microvm_continue_when_it_moves() {
     if !vms::can_run() {
         return;
     }
@@ -81,6 +81,8 @@ fn execs_and_writes_in_a_microvm_continue_when_it_moves() {
         let spec = pod.spec.get_or_insert_default();
         "microvm".clone_into(&mut spec.sandbox_class);
         spec.network = None;
+        let count = "n=0; until test -e /end; do echo $((n = n + 1)); sleep 0.01; done";
+        spec.containers[0].command = ["sh", "-c", count].map(str::to_owned).into();
         let sandbox = Sandbox::create(&cluster.client(1), pod).await.unwrap();
         sandbox.wait_ready(2 * WAIT_TIMEOUT).await.unwrap();
 
@@ -91,6 +93,9 @@ fn execs_and_writes_in_a_microvm_continue_when_it_moves() {
             unread
                 .push((sandbox.spawn(Command::new(["sh", "-c", &script])).await.unwrap(), length));
         }
+        let mut attached = sandbox.attach(AttachOptions::default()).await.unwrap();
+        let mut lines = Vec::new();
+        read_until(&mut attached, &mut lines, 1).await;
         sandbox.move_to(None).await.unwrap();
         for (process, length) in &mut unread {
             read_until(process, &mut Vec::new(), *length).await;
@@ -102,5 +107,15 @@ fn execs_and_writes_in_a_microvm_continue_when_it_moves() {
         let contents: Vec<u8> = (0..=250).cycle().take(24 * MIB).collect();
         Box::pin(assert_write_continues(&cluster, &sandbox, &contents)).await;
         assert!(sandbox.files().read("/data/large", 24 * MIB).await.unwrap() == contents);
+
+        // The container may exit before it has responded.
+        sandbox.write_file("/end", b"").await.ok();
+        while let Event::Stdout(bytes) = attached.next().await.unwrap() {
+            lines.extend(bytes);
+        }
+        let lines = String::from_utf8(lines).unwrap();
+        let numbers: Vec<u32> = lines.lines().skip(1).map(|line| line.parse().unwrap()).collect();
+        let gaps: Vec<_> = numbers.array_windows().filter(|[a, b]| a + 1 != *b).collect();
+        assert!(gaps.is_empty(), "the attached client lacks lines: {gaps:?}");
     });
 }

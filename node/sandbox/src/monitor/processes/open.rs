@@ -63,6 +63,7 @@ impl Processes {
 
     /// Reattaches to the commands that were running in the snapshot of the sandbox in `dir`.
     pub(in crate::monitor) fn restore(&mut self, dir: &Path, context: &mut Context<'_>) {
+        self.continue_main_output(dir);
         let Ok(Some(records)) = files::read::<Vec<Record>>(dir, RESTORED) else { return };
         let _ = fs::remove_file(dir.join(RESTORED));
         for Record { id, spec, output_bytes, .. } in records {

@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{self, Read},
     os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
+    path::Path,
     time::Duration,
 };
 
@@ -13,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{MAIN, Processes, process::Process, stdio::Stdio};
 use crate::{
-    checkpoint::KEEPS_EXECS,
+    checkpoint::{Checkpoint, KEEPS_EXECS, MAIN_OUTPUT},
     commands::record::Record,
-    files::Plan,
+    files::{self, Plan},
     logs::record::Stream,
     mark::ProcessMark,
     monitor::{
@@ -27,6 +28,9 @@ use crate::{
 
 /// How long a restored exec waits for its caller: enough for an election.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Output, and the offset at which it starts.
+type MainOutput = (u64, Vec<(Stream, Vec<u8>)>);
 
 /// A running process of the table.
 #[derive(Debug, Serialize, Deserialize)]
@@ -112,6 +116,29 @@ impl Processes {
         }
         main.stdio.output.start_at(start_offset(&saved));
         restore_buffers(&mut main.stdio, saved);
+    }
+
+    /// Adds the recent output of the main process to the checkpoint of a VM, if there is one.
+    pub(in crate::monitor) fn save_main_output(&self, dir: &Path) {
+        let (checkpoint, output) = (Checkpoint::of_pod(dir), &self.table[MAIN].stdio.output);
+        if checkpoint.is_usable() {
+            let chunks = output.since(output.oldest()).map(|chunk| (chunk.stream, chunk.data));
+            let saved: MainOutput = (output.oldest(), chunks.collect());
+            // Without the file, an attached client gets an error.
+            let _ = files::write_without_sync(checkpoint.dir(), MAIN_OUTPUT, &saved);
+        }
+    }
+
+    /// Continues the output of a restored VM's main process, for the clients that were attached.
+    pub(super) fn continue_main_output(&mut self, dir: &Path) {
+        let Ok(Some((offset, chunks))) = files::read::<MainOutput>(dir, MAIN_OUTPUT) else {
+            return;
+        };
+        let Process { clients, stdio: Stdio { output, .. }, .. } = &mut self.table[MAIN];
+        output.start_at(offset);
+        chunks.iter().for_each(|(stream, data)| output.push(*stream, data));
+        (output.is_resumable, clients.expected_starter) = (true, None);
+        self.resumable_until = time::boottime() + super::AWAITED_TIMEOUT;
     }
 
     /// Continues a process other than the main one.
