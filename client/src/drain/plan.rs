@@ -93,8 +93,9 @@ impl Client {
         Box::pin(self.plan_drain_among(node, &[node.to_owned()], request, &|_| {})).await
     }
 
-    /// Like `plan_drain`, while all of `drained` are cordoned. Reports why a pod cannot move.
-    pub(super) async fn plan_drain_among(
+    /// Like `plan_drain`, while all of `drained` are cordoned. Reports why a pod cannot move, or
+    /// would have to wait for room.
+    pub async fn plan_drain_among(
         &self,
         node: &str,
         drained: &[String],
@@ -104,7 +105,13 @@ impl Client {
         let mut steps = self.drain_steps(node, request).await?;
         match self.targets(drained, request).await {
             Targets::Absent => {
-                steps.iter_mut().for_each(|(pod, step)| *step = Step::Judge(judge(pod, request)));
+                for (pod, step) in &mut steps {
+                    if *step == Step::Move {
+                        let problem = "no other node is Ready and schedulable";
+                        warn(format!("warning: cannot move {}: {problem}", key_of(pod)));
+                    }
+                    *step = Step::Judge(judge(pod, request));
+                }
             }
             Targets::Present => {
                 let query = PlanMovesRequest {
@@ -112,11 +119,16 @@ impl Client {
                     cordoned_nodes: drained.to_vec(),
                 };
                 // Older servers cannot tell, and the user may lack the permission.
-                let obstacles = self.plan_moves(query).await.unwrap_or_default().obstacles;
+                let plan = self.plan_moves(query).await.unwrap_or_default();
                 for (pod, step) in steps.iter_mut().filter(|(_, step)| *step == Step::Move) {
-                    if let Some(obstacle) = obstacles.get(uid_of(pod)) {
+                    if let Some(obstacle) = plan.obstacles.get(uid_of(pod)) {
                         warn(format!("warning: cannot move {}: {obstacle}", key_of(pod)));
                         *step = Step::Judge(judge(pod, request));
+                    } else if plan.queued.iter().any(|uid| uid == uid_of(pod)) {
+                        warn(format!(
+                            "warning: {} will be hibernated until a node has room",
+                            key_of(pod)
+                        ));
                     }
                 }
             }

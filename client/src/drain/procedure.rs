@@ -114,8 +114,10 @@ impl Client {
 
 impl Drain<'_> {
     async fn run(self) -> Result<(), Failure> {
-        let steps: Vec<_> = self.steps().await?.into_iter().map(|(_, step)| step).collect();
-        Box::pin(self.wait_for_target(&steps)).await;
+        if !self.is_dry_run {
+            let steps: Vec<_> = self.steps().await?.into_iter().map(|(_, step)| step).collect();
+            Box::pin(self.wait_for_target(&steps)).await;
+        }
         let mut progress = Progress::default();
         while let Some(pod) = Box::pin(self.pass(&mut progress)).await? {
             if !self.pause(POLL_INTERVAL).await {

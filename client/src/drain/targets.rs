@@ -62,7 +62,7 @@ impl Drain<'_> {
     /// If pods can move and no node could even store them, waits while a node group adds one. The
     /// leader requests it for the pods of a drain.
     pub(super) async fn wait_for_target(&self, steps: &[Step]) {
-        if self.is_dry_run || !steps.iter().any(|step| matches!(step, Step::Move | Step::Wait)) {
+        if !steps.iter().any(|step| matches!(step, Step::Move | Step::Wait)) {
             return;
         }
         let now = || self.client.clock().monotonic();

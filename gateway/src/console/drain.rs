@@ -1,11 +1,17 @@
 //! The `drain` method: returns the plan for a node, and asks the leader to carry it out. The page
 //! shows the progress from the node's status.
 
+use std::sync::mpsc;
+
 use boss_client::{
-    Client,
+    Client, DeleteOptions,
     drain::{Judgement, Step},
 };
-use boss_proto::v1::{NodeDrain, Pod};
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    v1::{NodeDrain, ObjectMeta, Pod},
+};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,10 +32,21 @@ pub(super) async fn drain(client: &Client, mut params: Params) -> MethodResult {
     let request =
         NodeDrain { force, ignore_daemonsets: true, delete_emptydir_data, ..NodeDrain::default() };
     let nodes = [params.name.clone()];
-    let plan = Box::pin(client.plan_drain(&nodes[0], &request)).await?;
+    let (sender, reported) = mpsc::channel();
+    let warn = |text: String| drop(sender.send(text.trim_start_matches("warning: ").to_owned()));
+    let plan = Box::pin(client.plan_drain_among(&nodes[0], &nodes, &request, &warn)).await?;
+    let mut warnings: Vec<String> = reported.try_iter().collect();
     let is_evicted = |(_, step): &&(Pod, Step)| *step == Step::Judge(Judgement::Delete);
     let evicted: Vec<Pod> = plan.iter().filter(is_evicted).map(|(pod, _)| pod.clone()).collect();
-    let mut warnings = client.claim_warnings(&nodes, &evicted).await;
+    let eviction = DeleteOptions { dry_run: true, ..DeleteOptions::default() };
+    for ObjectMeta { namespace, name, .. } in evicted.iter().filter_map(|pod| pod.metadata.as_ref())
+    {
+        let key = Key::new(Kind::Pod, &**namespace, &**name);
+        if let Err(error) = client.evict(&key, &eviction).await {
+            warnings.push(format!("cannot evict {key} now: {error}"));
+        }
+    }
+    warnings.extend(client.claim_warnings(&nodes, &evicted).await);
     match client.remaining_snapshots(&nodes).await {
         Ok(snapshots) => warnings.extend(snapshots.iter().map(ToString::to_string)),
         Err(error) => warnings.push(format!("cannot list the node's snapshots: {error}")),

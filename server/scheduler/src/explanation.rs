@@ -47,10 +47,14 @@ pub enum Verdict {
     Rejected(Vec<Rejected>),
 }
 
-/// Returns a function that explains why a pod has no node to move to while these are cordoned.
-pub fn drain_obstacles(view: &View, cordoned: &[String]) -> impl FnMut(&Record) -> Option<String> {
+/// Returns a function that tells whether the next pod finds room while these nodes are cordoned, or
+/// why it has no node to move to.
+pub fn drain_planner(
+    view: &View,
+    cordoned: &[String],
+) -> impl FnMut(&Arc<Record>) -> Result<bool, String> {
     let mut cluster = Cluster::from_view(view);
-    move |pod| super::moves::drain_obstacle(&mut cluster, pod, cordoned)
+    move |pod| super::moves::plan_drain(&mut cluster, pod, cordoned)
 }
 
 /// Evaluates all nodes for a pod as if it were unbound.

@@ -118,21 +118,29 @@ pub(super) fn choose_target(
     })
 }
 
-/// Explains why no node outside `cordoned` could even store the pod while it waits for room.
-pub(super) fn drain_obstacle(
+/// Returns whether a node outside `cordoned` has room for the pod, and reserves that room. The error
+/// explains why none could even store it while it waits.
+pub(super) fn plan_drain(
     cluster: &mut Cluster,
-    record: &Record,
+    record: &Arc<Record>,
     cordoned: &[String],
-) -> Option<String> {
-    let pod = record.pod()?;
-    let spec = hibernation::without_compute(pod.spec.as_ref()?);
+) -> Result<bool, String> {
+    let Some((pod, spec)) = record.pod().and_then(|pod| Some((pod, pod.spec.as_ref()?))) else {
+        return Ok(true);
+    };
     let is_eligible = |name: &str| cordoned.iter().all(|other| other != name);
-    let no_fit = best_target(cluster, record, pod, &spec, is_eligible).err()?;
-    Some(if no_fit.rejected.is_empty() {
-        "no other node is left".to_owned()
-    } else {
-        no_fit.message()
-    })
+    let is_running =
+        matches!(hibernation::run_state(pod), Some(RunState::Running | RunState::Suspended));
+    if is_running && let Ok(target) = best_target(cluster, record, pod, spec, is_eligible) {
+        let provider = pod.status.as_ref().map(|status| status.provider.clone());
+        cluster.reserve(record.clone(), target, provider.unwrap_or_default());
+        return Ok(true);
+    }
+    match best_target(cluster, record, pod, &hibernation::without_compute(spec), is_eligible) {
+        Ok(_) => Ok(!is_running),
+        Err(no_fit) if no_fit.rejected.is_empty() => Err("no other node is left".to_owned()),
+        Err(no_fit) => Err(no_fit.message()),
+    }
 }
 
 /// Returns the best node for a pod that its own cannot restore, among those not tried yet.

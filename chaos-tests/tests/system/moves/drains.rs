@@ -47,8 +47,9 @@ async fn a_drain_outlives_its_client_and_its_leader_and_only_delays_a_command() 
     let command =
         large.start_command(Command::new(["sh", "-c", script]), CommandOptions::default());
     let command = command.await.unwrap();
-    let plan = bossctl.succeed(&["drain", &source, "--dry-run"]).await;
-    assert!(plan.contains("pods/large moved"), "{plan}");
+    let plan = bossctl.run(&["drain", &source, "--dry-run"]).await;
+    assert!(plan.code == 0 && plan.stdout.contains("pods/large moved"), "{plan:?}");
+    assert_eq!(plan.stderr.matches("hibernated until a node has room").count(), 1, "{plan:?}");
 
     let drain = async {
         client.start_drain(&source, &NodeDrain::default()).await.unwrap().unwrap();

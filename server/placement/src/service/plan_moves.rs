@@ -16,7 +16,7 @@ use boss_server_admission::authorize;
 use boss_server_controller::{Admission, Controller};
 use boss_server_objects::{moves::obstacle, pods::shared_network_obstacle, scan::scan};
 use boss_server_registry::reads::Consistency;
-use boss_server_scheduler::explanation::drain_obstacles;
+use boss_server_scheduler::explanation::drain_planner;
 
 use super::PlacementService;
 use crate::moves::{Moves, successor};
@@ -41,19 +41,22 @@ impl PlacementService {
             }
         };
         let progress = PodMove { source_node: node_name.clone(), ..PodMove::default() };
-        let obstacles = scan(&view, || {
-            let mut lacks_target = drain_obstacles(&view, cordoned_nodes);
-            let pods = view.pods_on_node(&NodeName::new(&**node_name)).filter_map(|record| {
+        Ok(scan(&view, || {
+            let mut plan = PlanMovesResponse::default();
+            let mut finds_room = drain_planner(&view, cordoned_nodes);
+            for record in view.pods_on_node(&NodeName::new(&**node_name)) {
                 // The drain first evicts the pods that use this one's network.
                 let is_shared = shared_network_obstacle(&view, record).is_some();
                 let problem = obstacle(&view, record, &progress)
                     .filter(|_| !is_shared)
-                    .or_else(|| refusal(record))
-                    .or_else(|| lacks_target(record))?;
-                Some((record.uid().to_string(), problem))
-            });
-            pods.collect()
-        });
-        Ok(PlanMovesResponse { obstacles })
+                    .or_else(|| refusal(record));
+                match problem.map_or_else(|| finds_room(record), Err) {
+                    Ok(true) => {}
+                    Ok(false) => plan.queued.push(record.uid().to_string()),
+                    Err(problem) => drop(plan.obstacles.insert(record.uid().to_string(), problem)),
+                }
+            }
+            plan
+        }))
     }
 }
