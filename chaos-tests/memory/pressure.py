@@ -10,6 +10,7 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
@@ -164,12 +165,14 @@ def without_swap_a_pod_that_allows_it_is_hibernated_until_its_memory_fits_again(
     start(host, "hog", 520)
     assert host.get("pod", "victim")["spec"]["runState"] == "Hibernated"
     assert "the pod is hibernated: node node-1 is short of memory" in host.bossctl("events")
-    assert "too little free memory" in failure(lambda: host.workload("victim", "read"))
-    assert_undisturbed(host, "within")
-    host.workload("hog", "read")
-    host.bossctl("rm", "-f", "hog")
-    host.wait_ready("victim")
-    host.workload("victim", "read")
+    assert host.get("pod", "victim")["spec"]["queue"]["resume"]
+    with ThreadPoolExecutor() as pool:
+        delayed = pool.submit(host.workload, "victim", "read")
+        assert_undisturbed(host, "within")
+        host.workload("hog", "read")
+        assert host.get("pod", "victim")["spec"]["runState"] == "Hibernated"
+        host.bossctl("rm", "-f", "hog")
+        delayed.result()
 
 
 @test

@@ -16,6 +16,9 @@ use crate::{
 
 /// The annotation that holds `spec.moveRequest` below apply version 18, as `ID` or `ID/NODE`.
 pub const MOVE_REQUEST: &str = "boss.dev/move";
+/// A node's message while a pod's memory does not fit. It keeps trying to wake the pod.
+pub const LACKS_MEMORY: &str =
+    "the node has too little free memory for the pod: move it, or remove other pods from the node";
 
 words! {
     /// The place where a hibernated pod is stored.

@@ -25,8 +25,8 @@ pub const WEIGHT: &str = "boss.dev/queue-weight";
 /// The annotation with a namespace's [`Guarantee`].
 pub const GUARANTEED: &str = "boss.dev/queue-guaranteed";
 
-/// How long a sandbox for which a drain has found no room stays in the queue. Without a timeout, it
-/// would wait only for the node that stores it.
+/// How long a sandbox that a drain or a preemption has hibernated waits for room on any node. Without
+/// a timeout, it waits only for the node that stores it.
 pub const DRAIN_TIMEOUT_SECONDS: u32 = 3_600;
 
 const WEIGHT_MAX: u32 = 10_000;

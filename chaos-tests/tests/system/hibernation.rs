@@ -250,6 +250,10 @@ async fn hibernation_frees_memory_for_a_preemptor(cluster: &Cluster) {
     assert!(hibernation::is_hibernated(&victim.pod().await.unwrap()));
     assert_fails(&bossctl, "resume victim", "its node is full").await;
     urgent.remove(Some(0)).await.unwrap();
+    let is_awake = |pod: &v1::Pod| wait::holds(!hibernation::is_requested(pod), "it is hibernated");
+    cluster.wait_for_pod("victim", "resumes by itself", is_awake).await;
+    let history = bossctl.succeed(&["history", "victim", "-o", "json"]).await;
+    assert!(history.contains("makes room for a pod with a higher priority"), "{history}");
     assert_continues(&victim, &first).await;
 }
 

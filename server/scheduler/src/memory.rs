@@ -78,6 +78,13 @@ impl MeasuredMemory {
         self.0.insert(name, Measured { report, ..Measured::default() });
     }
 
+    /// Whether the node has `bytes` free, or is nearly empty and so cannot do better.
+    pub(super) fn fits(&self, name: &NodeName, bytes: u64) -> bool {
+        self.report(name).is_none_or(|report| {
+            report.available_bytes >= bytes || report.used_bytes <= report.available_bytes / 8
+        })
+    }
+
     /// Whether any node reports that it can take `bytes`.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.0.values().any(|node| node.report.available_bytes > bytes)

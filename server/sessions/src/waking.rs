@@ -150,6 +150,7 @@ impl Sessions {
             // The last move before this call asked for the wake-up. A later one is its result.
             let mut earlier_move = None;
             let (mut fallback_deadline, mut retry_at) = (None, None);
+            let mut was_evicted = false;
             loop {
                 let view = self.deps.handle.view();
                 let record =
@@ -159,8 +160,11 @@ impl Sessions {
                 let Some(pod) = record.as_ref().and_then(|record| record.pod()) else {
                     return Ok(());
                 };
+                was_evicted |= is_evicted(pod);
                 match Availability::of(pod) {
                     Availability::Available => return Ok(()),
+                    Availability::Failed(problem)
+                        if was_evicted && problem == hibernation::LACKS_MEMORY => {}
                     Availability::Pending if hibernation::active_move(pod).is_some() => {
                         fallback_deadline = None
                     }

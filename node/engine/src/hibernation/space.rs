@@ -7,7 +7,7 @@ use boss_node_host::disk::ADVICE;
 use boss_node_runtime::{Runtime, checkpoint_size};
 use boss_node_services::events::Severity;
 use boss_proto::{
-    hibernation::active_move,
+    hibernation::{LACKS_MEMORY, active_move},
     ids::Uid,
     intent::{Reason, SandboxClass},
     object::Resource,
@@ -27,8 +27,6 @@ const MEMORY_POLLS_MAX: u32 = 20;
 /// The interval between the checks of a reservation grows by this step, to about a minute in all.
 const RESERVATION_POLL_STEP: Duration = Duration::from_millis(10);
 const RESERVATION_POLLS_MAX: u32 = 110;
-const LACKS_MEMORY: &str =
-    "the node has too little free memory for the pod: move it, or remove other pods from the node";
 
 /// What a new checkpoint needs of the quota `checkpoints.storage`.
 pub(super) struct QuotaCheck {

@@ -8,11 +8,11 @@ use boss_proto::{
     kind::Kind,
     lifetime::{self, Suspension},
     object::Resource,
-    pod_restart, snapshots,
+    pod_restart, queue, snapshots,
     storage_snapshots::{Location as SnapshotLocation, is_bucket_failure},
-    v1::{Pod, PodMove, PodSnapshot, Service},
+    v1::{Pod, PodMove, PodSnapshot, QueueRequest, Service},
 };
-use boss_raft_state::{Record, View};
+use boss_raft_state::{ApplyVersion, Record, View};
 use boss_server_controller::Write;
 use boss_server_objects::{moves::is_hibernation_supported, uses};
 
@@ -70,6 +70,19 @@ pub(super) fn hibernated_for(pod: &Pod, cause: Cause) -> Pod {
     let mut pod = with_run_state(pod, RunState::Hibernated);
     inodes::mark_automatic(&mut pod, cause);
     pod
+}
+
+/// Returns the pod, hibernated to make room. If it was at work, it is queued to resume by itself.
+pub(super) fn evicted(view: &View, pod: &Pod, timeout_seconds: u32) -> Pod {
+    let mut evicted = hibernated_for(pod, Cause::Eviction);
+    if hibernation::run_state(pod) == Some(RunState::Running)
+        && lifetime::suspension(pod).is_none()
+        && view.apply_version() >= ApplyVersion::WITH_QUEUES
+    {
+        let request = QueueRequest { resume: true, timeout_seconds, ..QueueRequest::default() };
+        evicted.spec.get_or_insert_default().queue = Some(request);
+    }
+    evicted
 }
 
 /// Returns the pod in the run state that it had before its node failed to hibernate it.
@@ -195,5 +208,5 @@ pub(crate) fn hibernate_victim(view: &View, victim: &Record) -> Option<Write> {
         && !hibernation::frees_resources(pod);
     let has_failed = hibernation::failure(pod).is_some();
     (is_allowed && is_running && !has_failed && is_hibernation_supported(view, record))
-        .then(|| Write::update(record, hibernated_for(pod, Cause::Eviction)))
+        .then(|| Write::update(record, evicted(view, pod, queue::DRAIN_TIMEOUT_SECONDS)))
 }

@@ -21,7 +21,7 @@ use boss_server_controller::{
 use boss_server_objects::moves::is_hibernation_supported;
 use boss_server_sessions::Sessions;
 
-use super::hibernation::{hibernated_for, is_reached_by_address};
+use super::hibernation::{evicted, hibernated_for, is_reached_by_address};
 use crate::place_on_create::PlaceOnCreate;
 
 /// The prefix of the IDs of this controller's moves.
@@ -63,7 +63,7 @@ impl MemoryPressure {
         let has_room =
             self.scheduler.with_state(view, |state| state.has_free_memory(victim.used_bytes))?;
         if victim.idle || has_failed_to_move || !has_room {
-            return Some((hibernated_for(pod, Cause::Eviction), "hibernated"));
+            return Some((evicted(view, pod, 0), "hibernated"));
         }
         let mut pod = pod.clone();
         let id = format!("{MOVE_ID_PREFIX}-{}", view.revision());

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use boss_proto::{
-    annotations, containers, hibernation,
+    annotations, containers, hibernation, inodes,
     intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
@@ -76,6 +76,9 @@ pub(super) fn events(applied: &AppliedChanges<'_>) -> Vec<LifecycleEvent> {
                 let old = change.previous.as_deref().and_then(Record::pod);
                 event.exit_code =
                     old.and_then(|old| restart_cause(old, pod)).map(|end| end.exit_code);
+            }
+            if transition.event_type == EventType::Paused {
+                pause_cause(pod, user).clone_into(&mut event.message);
             }
             user.clone_into(&mut event.user);
             events.push(event);
@@ -213,6 +216,16 @@ fn pause_reason(pod: &Pod) -> Option<&'static str> {
             .filter(|cause| *cause == Suspension::Idle)
             .map(Suspension::as_str),
         state => (!is_resetting(pod)).then_some(state.as_str()),
+    }
+}
+
+/// Explains a hibernation that Boss has chosen, by the controller that has asked for it.
+fn pause_cause(pod: &Pod, user: &str) -> &'static str {
+    match user {
+        "system:controller:memory-pressure" => "its node is short of memory",
+        "system:scheduler" => "it makes room for a pod with a higher priority, or for a fair share",
+        _ if inodes::automatic_cause(pod) == Some(inodes::Cause::Eviction) => "its node is drained",
+        _ => "",
     }
 }
 

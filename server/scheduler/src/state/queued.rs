@@ -4,12 +4,15 @@ use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{
     ids::NodeName,
+    inodes,
     intent::{Pressure, Reason},
+    quantity::Bytes,
     queue,
+    v1::Pod,
 };
 use boss_raft_state::{
     Record, Rejection,
-    feasible::{Rejected, check_capacity, is_halted},
+    feasible::{Rejected, ResourceAmounts, check_capacity, is_halted},
     quota::QuotaForecast,
 };
 use boss_server_objects::nodes::is_ready;
@@ -56,6 +59,15 @@ enum Attempt {
     Decide(Decision),
     Wait(Blocker),
     Preempt(Preemption),
+}
+
+/// Returns the memory of a pod that was hibernated to make room, if it exceeds the pod's requests.
+/// Its node would not restore it until that much is free.
+fn needed_bytes(pod: &Pod) -> u64 {
+    let saved = pod.status.as_ref().and_then(|status| status.checkpoint_size.parse().ok());
+    let requested = pod.spec.as_ref().map_or(0, |spec| ResourceAmounts::requested(spec).memory);
+    let is_evicted = inodes::automatic_cause(pod) == Some(inodes::Cause::Eviction);
+    saved.map(|Bytes(bytes)| bytes).filter(|bytes| is_evicted && *bytes > requested).unwrap_or(0)
 }
 
 impl SchedulerState {
@@ -197,7 +209,10 @@ impl SchedulerState {
         let used = self.cluster.usage_for(record, &node, own.used);
         let fits = check_capacity(pod.spec.as_ref()?, own.node, &used, &provider);
         let mut reasons = fits.err().unwrap_or_default();
-        if is_halted(pod) && self.cluster.memory.forecast(&node, &own).is_short {
+        let memory = &self.cluster.memory;
+        if is_halted(pod)
+            && (memory.forecast(&node, &own).is_short || !memory.fits(&node, needed_bytes(pod)))
+        {
             reasons.push(Rejected::Pressure { pressure: Pressure::Memory });
         }
         if reasons.is_empty() {
