@@ -37,9 +37,12 @@ async fn move_sandbox(world: &mut World, step: Step) -> Done {
     Ok(())
 }
 
-/// Moves the sandbox during an exec and a stalled download, and checks that both complete.
+/// Moves the sandbox during an exec and two stalled transfers, and checks that all complete.
 async fn move_with_calls(world: &mut World, step: Step) -> Done {
     const FILE: &str = "/usr/bin/python3";
+    const UPLOAD: &str = "/tmp/upload";
+    /// More than a server keeps.
+    const PART_BYTES: usize = 6 << 20;
     let failed = |detail: String| Guarantee::DoesWhatItSays.violated("a move fails a call", detail);
     let script = "print(1,flush=True);__import__('time').sleep(3);print(input())";
     let line = format!("exec -i {} -- python3 -c {script}", checks::target(world, step.slot).await);
@@ -53,7 +56,20 @@ async fn move_with_calls(world: &mut World, step: Step) -> Done {
     let client = world.cluster.client(1);
     let files = Sandbox::named(&client, tenant(step.slot), &world.name(step.slot)).files();
     let reader = files.open(FILE, 0, None).await;
+    let mut writer = files.create(UPLOAD, None).await;
+    if let Ok(started) = &mut writer
+        && let Err(error) = started.write(vec![1; PART_BYTES]).await
+    {
+        writer = Err(error);
+    }
     move_sandbox(world, step).await?;
+    let upload = async {
+        let mut writer = writer?;
+        writer.write(vec![2; PART_BYTES]).await?;
+        let size = writer.finish().await?.size;
+        files.remove(UPLOAD, false).await.map(|()| size == 2 * PART_BYTES as u64)
+    };
+    let upload = upload.await;
     let download = async {
         let (mut reader, mut read) = (reader?, Vec::new());
         while let Some(bytes) = reader.next().await? {
@@ -62,8 +78,10 @@ async fn move_with_calls(world: &mut World, step: Step) -> Done {
         files.read(FILE, usize::MAX).await.map(|whole| whole == read)
     };
     let (download, output) = (download.await, world.finish(exec).await?);
-    let is_whole = matches!(download, Ok(true)) && output.code == 0 && output.stdout == "1\n2\n";
-    is_whole.then_some(()).ok_or_else(|| failed(format!("{download:?} {output:?}")))
+    let is_whole = matches!((&upload, &download), (Ok(true), Ok(true)))
+        && output.code == 0
+        && output.stdout == "1\n2\n";
+    is_whole.then_some(()).ok_or_else(|| failed(format!("{upload:?} {download:?} {output:?}")))
 }
 
 /// The outcome of this move is unknown, but the sandbox must be whole afterwards.

@@ -19,12 +19,18 @@ fn every_frame_keeps_its_encoding() {
         never_root: true,
         no_new_privileges: true,
         command_id: "f".into(),
+        resume: None,
     };
-    let cases: [(Frame, &[u8]); 26] = [
+    let resume = Some(Resume { id: "a".into(), stdin: 1, stdout: 2, stderr: 3 });
+    let cases: [(Frame, &[u8]); 27] = [
         (
             Frame::Exec(exec),
             b"\x0a\x29\x0a\x01a\x12\x01b\x1a\x01c\x22\x01d\x2a\x01\x05\x32\x07\x0a\x01e\x10\x06\x18\x07\
               \x3a\x04\x08\x01\x10\x02\x40\x01\x48\x01\x50\x01\x58\x01\x62\x01f",
+        ),
+        (
+            Frame::Exec(Exec { resume, ..Exec::default() }),
+            b"\x0a\x0b\x6a\x09\x0a\x01a\x10\x01\x18\x02\x20\x03",
         ),
         (Frame::Main(Exec::default()), b"\x12\x00"),
         (Frame::Signal(9), b"\x18\x09"),
