@@ -1,6 +1,8 @@
 //! Tests the queue with real sandboxes: failover, dropped requests, and reclaiming borrowed capacity.
 #![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
+use std::time::Duration;
+
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec, WAIT_TIMEOUT},
@@ -9,10 +11,7 @@ use boss_chaos_tests::{
     wait,
 };
 use boss_client::{Client, Sandbox, sandbox::QueueLease};
-use boss_proto::{
-    hibernation::{is_hibernated, last_move},
-    lifetime, queue, v1,
-};
+use boss_proto::{hibernation::is_hibernated, lifetime, queue, v1};
 
 use crate::{containers, hibernation};
 
@@ -126,15 +125,12 @@ async fn a_new_command_waits_while_a_preempted_sandbox_has_no_room() {
     let mut pod = queued(whole_node(&client, "urgent").await, v1::QueueRequest::default());
     "high".clone_into(&mut pod.spec.get_or_insert_default().priority_class_name);
     let urgent = hibernation::start(&client, pod).await;
-    let make_room = async {
-        let has_tried = |pod: &v1::Pod| {
-            wait::holds(last_move(pod).is_some_and(|last| last.phase == "Failed"), "not yet")
-        };
-        cluster.wait_for_pod("victim", "has found no room", has_tried).await;
-        urgent.remove(Some(0)).await.unwrap();
-    };
-    let (reading, ()) = tokio::join!(Box::pin(read(&victim)), Box::pin(make_room));
-    reading.expect("the command is only delayed");
+    assert!(queue::request(&victim.pod().await.unwrap()).is_some());
+    let mut reading = Box::pin(read(&victim));
+    let early = tokio::time::timeout(Duration::from_secs(2), &mut reading).await;
+    assert!(early.is_err(), "{early:?}");
+    urgent.remove(Some(0)).await.unwrap();
+    reading.await.expect("the command is only delayed");
     hibernation::assert_continues(&victim, &before).await;
 }
 
