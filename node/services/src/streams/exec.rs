@@ -30,7 +30,7 @@ impl ExecStream {
     /// session.
     pub(super) async fn run(mut self) -> Result<(), Error> {
         let (guest, uid) = (self.sandbox.guest(), self.sandbox.id.uid.as_str().into());
-        // In any other sandbox, the monitor keeps the streams.
+        // Only a VM's agent needs the offsets. In a container, the monitor keeps the streams itself.
         let class = self.sandbox.runtime.description().class();
         let is_vm = matches!(class, SandboxClass::Microvm | SandboxClass::Vm);
         let is_background = self.start.options.as_ref().is_some_and(|options| options.background);
@@ -173,7 +173,7 @@ fn request(start: &v1::ExecStart) -> Open {
         spec.env.insert(0, format!("TERM={term}"));
     }
     let resume_id = start.resume_id.clone();
-    // The monitor of a restored VM knows no exec, so it starts one that continues the guest's.
+    // A restored VM has a new monitor, which must start a new relay to the exec in the guest.
     if start.session.is_empty() || start.resume_offsets.is_some() {
         let detach = start.options.as_ref().is_some_and(|options| options.background);
         let linger = (!detach).then_some(Duration::ZERO);

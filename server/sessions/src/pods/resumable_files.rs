@@ -135,8 +135,8 @@ impl Relay {
         Ok(Some(body))
     }
 
-    /// Waits for the end of a pause, and starts the operation again. Returns false if it has failed
-    /// for another reason.
+    /// Waits for the end of a pause, and starts the operation again.
+    /// Returns false if no pause that Boss has chosen has caused the failure.
     async fn repeat(&mut self) -> Result<bool, Error> {
         // This ends the old call's use of the input.
         self.output = stream::empty().boxed();

@@ -13,7 +13,7 @@ use futures_util::{
 };
 use tokio::sync::OwnedMutexGuard;
 
-/// A VM has about as much in flight as the way to its monitor.
+/// Doubled, because the buffers between a monitor and its VM hold input too.
 const KEPT_BYTES: usize = 2 * EXEC_IN_FLIGHT_BYTES_MAX;
 
 /// A message from a caller.
