@@ -137,26 +137,9 @@ impl Members {
                 invocation.reply(Reply::Done { revision });
                 CallOutcome::Done
             }
-            Err(RequestFailure::NoEffect(reason)) => {
-                invocation.fail(reason);
-                CallOutcome::Refused
-            }
-            Err(RequestFailure::Refused(reason)) => {
-                invocation.refused(reason);
-                CallOutcome::Refused
-            }
-            Err(RequestFailure::Unknown(reason)) => {
-                invocation.info(reason);
-                CallOutcome::Unknown
-            }
-            Err(
-                RequestFailure::Absent
-                | RequestFailure::Exists { .. }
-                | RequestFailure::Conflict { .. },
-            ) => {
-                invocation.reply(if is_add { Reply::Exists } else { Reply::Absent });
-                CallOutcome::Refused
-            }
+            Err(failure) => failure
+                .record(invocation, if is_add { Reply::Exists } else { Reply::Absent })
+                .map_or(CallOutcome::Unknown, |_| CallOutcome::Refused),
         }
     }
 

@@ -125,26 +125,7 @@ impl QuotaWorkload {
                 invocation.info("an earlier attempt got no response");
                 None
             }
-            Err(RequestFailure::NoEffect(reason)) => {
-                invocation.fail(reason);
-                Some(false)
-            }
-            Err(RequestFailure::Unknown(reason)) => {
-                invocation.info(reason);
-                None
-            }
-            Err(RequestFailure::Refused(reason)) => {
-                invocation.refused(reason);
-                Some(false)
-            }
-            Err(
-                RequestFailure::Absent
-                | RequestFailure::Exists { .. }
-                | RequestFailure::Conflict { .. },
-            ) => {
-                invocation.reply(Reply::Exists);
-                Some(true)
-            }
+            Err(failure) => failure.record(invocation, Reply::Exists),
         }
     }
 
@@ -170,26 +151,7 @@ impl QuotaWorkload {
                 invocation.reply(Reply::Done { revision });
                 Some(true)
             }
-            Err(RequestFailure::NoEffect(reason)) => {
-                invocation.fail(reason);
-                Some(false)
-            }
-            Err(RequestFailure::Unknown(reason)) => {
-                invocation.info(reason);
-                None
-            }
-            Err(RequestFailure::Refused(reason)) => {
-                invocation.refused(reason);
-                Some(false)
-            }
-            Err(
-                RequestFailure::Absent
-                | RequestFailure::Exists { .. }
-                | RequestFailure::Conflict { .. },
-            ) => {
-                invocation.reply(Reply::Absent);
-                Some(true)
-            }
+            Err(failure) => failure.record(invocation, Reply::Absent),
         }
     }
 

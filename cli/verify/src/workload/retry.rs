@@ -10,7 +10,7 @@ use tonic::Status;
 use crate::{
     api::{Api, error_info},
     checkers::generate::Random,
-    history::DISK_FULL_PREFIX,
+    history::{DISK_FULL_PREFIX, Invocation, Reply},
 };
 
 /// The timeout of one attempt, after which its outcome is unknown. An election takes less.
@@ -41,6 +41,26 @@ pub enum RequestFailure {
     Refused(String),
     /// The request may have taken effect, or may do so later.
     Unknown(String),
+}
+
+impl RequestFailure {
+    /// Ends the invocation, with `reply` if the object's state explains the failure. Returns whether
+    /// it does, or `None` if the request may have taken effect.
+    pub(super) fn record(self, invocation: Invocation<'_>, reply: Reply) -> Option<bool> {
+        match self {
+            Self::NoEffect(reason) => invocation.fail(reason),
+            Self::Refused(reason) => invocation.refused(reason),
+            Self::Unknown(reason) => {
+                invocation.info(reason);
+                return None;
+            }
+            Self::Absent | Self::Exists { .. } | Self::Conflict { .. } => {
+                invocation.reply(reply);
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
 }
 
 /// Classifies the error of a write.
