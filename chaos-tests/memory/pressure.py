@@ -167,12 +167,17 @@ def without_swap_a_pod_that_allows_it_is_hibernated_until_its_memory_fits_again(
     assert "the pod is hibernated: node node-1 is short of memory" in host.bossctl("events")
     assert host.get("pod", "victim")["spec"]["queue"]["resume"]
     with ThreadPoolExecutor() as pool:
-        delayed = pool.submit(host.workload, "victim", "read")
-        assert_undisturbed(host, "within")
-        host.workload("hog", "read")
-        assert host.get("pod", "victim")["spec"]["runState"] == "Hibernated"
-        host.bossctl("rm", "-f", "hog")
-        delayed.result()
+        first = pool.submit(host.workload, "victim", "read")
+        try:
+            wait_until("the node has found no room", lambda: "too little free memory" in host.bossctl("events"))
+            second = pool.submit(host.workload, "victim", "read")
+            assert_undisturbed(host, "within")
+            host.workload("hog", "read")
+            assert not first.done() and not second.done()
+        finally:
+            host.bossctl("rm", "-f", "hog")
+        first.result()
+        second.result()
 
 
 @test
@@ -188,6 +193,29 @@ def an_idle_pod_is_hibernated_to_make_room_for_one_that_wakes(host: Host) -> Non
     host.workload("waking", "read")
     assert host.get("pod", "victim")["spec"]["runState"] == "Hibernated"
     host.workload("hog", "read")
+
+
+@test
+def a_command_makes_room_for_a_pod_that_pressure_has_hibernated_and_other_pods_resume_by_themselves(host: Host) -> None:
+    def hibernated() -> list[str]:
+        return [pod["metadata"]["name"] for pod in host.get("pods")["items"] if pod["status"].get("sandboxState") == "Hibernated"]
+
+    start(host, "hog", 460)
+    for name in ("first", "second"):
+        start(host, name, 75, hibernation={"onPreemption": True})
+    wait_until("a pod is hibernated", hibernated)
+    called = hibernated()[0]
+    other = "second" if called == "first" else "first"
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(host.workload, called, "read")
+        try:
+            wait_until("the command has ended", command.done)
+            assert hibernated() == [other]
+        finally:
+            host.bossctl("rm", "-f", "hog")
+        command.result()
+    host.wait_ready(other)
+    host.workload(other, "read")
 
 
 @test

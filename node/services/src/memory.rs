@@ -16,7 +16,7 @@ use std::{
 };
 
 use boss_base::metric_definitions::node::DELAYED_STARTS;
-use boss_proto::{hibernation, ids::Uid, intent::PodPhase, lifetime, v1};
+use boss_proto::{hibernation, ids::Uid, intent::PodPhase, lifetime, quantity::Bytes, v1};
 use boss_sandbox::spec::Limits;
 use tokio::sync::watch;
 
@@ -124,6 +124,17 @@ impl MemoryState {
         let attempts = previous.attempts.saturating_add(1);
         self.wakes().insert(uid.clone(), DelayedWake { needed_bytes, attempts });
         Some(attempts)
+    }
+
+    /// The size of the checkpoints of the pods that are waking.
+    fn waking_bytes(&self) -> u64 {
+        let size = |pod: &Arc<v1::Pod>| {
+            let Bytes(bytes) = pod.status.as_ref()?.checkpoint_size.parse().ok()?;
+            let is_pending =
+                hibernation::Availability::of(pod) == hibernation::Availability::Pending;
+            (is_pending && !hibernation::is_requested(pod)).then_some(bytes)
+        };
+        self.pods().values().filter_map(size).sum()
     }
 
     fn wakes(&self) -> MutexGuard<'_, BTreeMap<Uid, DelayedWake>> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use boss_proto::{
     commands::NOT_RUNNING,
-    hibernation::{self, Availability, MovePhase},
+    hibernation::{self, Availability, LACKS_MEMORY, MovePhase},
     ids::Uid,
     inodes,
     intent::RunState,
@@ -36,6 +36,8 @@ const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
 const EVICTION_BACKOFF: Duration = Duration::from_secs(10);
 /// How often the leader repeats a wake-up after another write to the pod.
 const CONFLICTS_MAX: usize = 16;
+/// The annotation that repeats [`inodes::AUTOMATIC`] if the cause was memory pressure.
+pub const MEMORY_PRESSURE: &str = "boss.dev/memory-pressure";
 /// The name under which the leader wakes pods.
 const USER: &str = "system:controller:waking";
 
@@ -74,9 +76,15 @@ impl IfHibernated {
     }
 }
 
-/// Whether the pod was hibernated because it could not keep running.
+/// Whether the pod was hibernated because it could not keep running, and has had no room since.
 fn is_evicted(pod: &Pod) -> bool {
     inodes::automatic_cause(pod) == Some(inodes::Cause::Eviction)
+        || (was_under_pressure(pod) && hibernation::restore_failure(pod) == Some(LACKS_MEMORY))
+}
+
+fn was_under_pressure(pod: &Pod) -> bool {
+    let mark = hibernation::annotation(pod, MEMORY_PRESSURE);
+    mark.is_some() && mark == hibernation::annotation(pod, inodes::AUTOMATIC)
 }
 
 /// Returns the sandbox id of a pod that is hibernated, waking or paused for a move.
@@ -163,8 +171,7 @@ impl Sessions {
                 was_evicted |= is_evicted(pod);
                 match Availability::of(pod) {
                     Availability::Available => return Ok(()),
-                    Availability::Failed(problem)
-                        if was_evicted && problem == hibernation::LACKS_MEMORY => {}
+                    Availability::Failed(problem) if was_evicted && problem == LACKS_MEMORY => {}
                     Availability::Pending if hibernation::active_move(pod).is_some() => {
                         fallback_deadline = None
                     }
@@ -178,9 +185,11 @@ impl Sessions {
                         }
                     }
                     Availability::Failed(problem) => return Err(cannot_wake(&problem)),
-                    // The scheduler wakes a queued pod when its turn comes.
+                    // The scheduler wakes a queued pod when its turn comes. After memory pressure it
+                    // waits for free memory, whereas a wake makes the node hibernate idle pods.
                     Availability::Hibernated
                         if if_hibernated != IfHibernated::Resume
+                            && !was_under_pressure(pod)
                             && boss_proto::queue::request(pod).is_some() => {}
                     Availability::Hibernated
                         if !if_hibernated.wakes(pod, self.deps.clock.unix_millis()) =>

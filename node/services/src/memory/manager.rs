@@ -119,7 +119,9 @@ impl MemoryManager {
             self.throttle(headroom, available, now);
         }
         metrics::gauge!(MEMORY_AVAILABLE).set(available as f64);
-        self.publish(headroom, used_bytes, available.saturating_sub(reserve));
+        // Otherwise the scheduler would resume the pod that has made room for a wake.
+        let reserved = reserve.saturating_add(self.index.memory.waking_bytes());
+        self.publish(headroom, used_bytes, available.saturating_sub(reserved));
         self.prefetch(available);
         // Reclaim does not wait for its writes, and a long queue of them would stall every fsync.
         let is_disk_busy = usage.is_some_and(|usage| usage.swapping_out_bytes > RECLAIM_STEP / 2);

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use boss_proto::{
     hibernation::{self, MOVE_REQUEST, MovePhase},
     ids::NodeName,
-    inodes::Cause,
+    inodes::{AUTOMATIC, Cause},
     intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
@@ -19,7 +19,7 @@ use boss_server_controller::{
     was_written,
 };
 use boss_server_objects::moves::is_hibernation_supported;
-use boss_server_sessions::Sessions;
+use boss_server_sessions::{Sessions, waking::MEMORY_PRESSURE};
 
 use super::hibernation::{evicted, hibernated_for, is_reached_by_address};
 use crate::place_on_create::PlaceOnCreate;
@@ -63,7 +63,10 @@ impl MemoryPressure {
         let has_room =
             self.scheduler.with_state(view, |state| state.has_free_memory(victim.used_bytes))?;
         if victim.idle || has_failed_to_move || !has_room {
-            return Some((evicted(view, pod, 0), "hibernated"));
+            let mut pod = evicted(view, pod, 0);
+            let annotations = &mut pod.metadata.as_mut()?.annotations;
+            annotations.insert(MEMORY_PRESSURE.to_owned(), annotations.get(AUTOMATIC)?.clone());
+            return Some((pod, "hibernated"));
         }
         let mut pod = pod.clone();
         let id = format!("{MOVE_ID_PREFIX}-{}", view.revision());
