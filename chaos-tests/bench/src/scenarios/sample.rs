@@ -25,6 +25,8 @@ use crate::{
 const RUNS: usize = 20;
 /// The same for the shortest operations, of which 20 runs take too few clock ticks to be compared.
 const SHORT_RUNS: usize = 100;
+/// The same for deployments. Their times vary by a third, so a median of few runs is too noisy.
+const DEPLOYMENT_RUNS: usize = 11;
 const POOL_SIZE: u32 = 2;
 /// The unit of `/proc/stat`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
@@ -41,7 +43,7 @@ pub async fn sample() -> Result<Sample, BoxError> {
     let scheduling = Box::pin(measure_cost(async {
         // This load saturates a small machine, where shorter timeouts would measure elections.
         let spec = Spec { servers: 3, nodes: 100, profile: "slow-disk", ..Spec::default() };
-        let load = SchedulingLoad { replicas: 1_000, rounds: 3, background: Vec::new() };
+        let load = SchedulingLoad { replicas: 1_000, rounds: DEPLOYMENT_RUNS, background: vec![] };
         Ok(measure_scheduling(spec, load).await?.binding_times())
     }));
     sample.push(("1,000 replicas bound to 100 nodes".to_owned(), scheduling.await?));
