@@ -13,7 +13,8 @@ const SCRIPTS: [(&str, &str); 3] = [
 ];
 
 fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
+    // Not `build.rs`: `boss-wasm` shares this script, and a missing file counts as changed.
+    println!("cargo::rerun-if-changed=Cargo.toml");
     let variable = |name| env::var(name).expect("cargo sets it for build scripts");
     // Strip the binary because it occupies memory in every VM.
     println!("cargo::rustc-link-arg-bins=-Wl,--strip-all");
