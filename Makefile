@@ -40,7 +40,8 @@ DEBUG := $(CARGO_TARGET_DIR)/debug
 QUICK := $(CARGO_TARGET_DIR)/quick
 TOOLS := $(CARGO_TARGET_DIR)/tools
 BOSSCTL = BOSS_CONFIG=$(DEV_DIR)/bossctl.toml $(QUICK)/bossctl
-CARGO := cargo
+# rustc allocates with jemalloc. With transparent huge pages, it has a quarter of the page faults.
+CARGO := MALLOC_CONF=thp:always,metadata_thp:always cargo
 LINTING_CARGO := RUSTC_WORKSPACE_WRAPPER=$(call quote,$(CURDIR))/.ci/rustc-lint $(CARGO)
 # With LINT_BUILD=1, as in CI, `make check` builds the tests while it lints, and `make test` reuses them.
 TEST_CARGO := $(if $(LINT_BUILD),$(LINTING_CARGO),$(CARGO))
